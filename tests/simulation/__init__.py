@@ -24,7 +24,7 @@ once, so they must not wait for each other. There is no IPv6, mDNS, etcd, TIPC o
 
 All tests are in `scenarios/`. The rest is their machinery: `world/` is the simulator, `explorer/` and `fan_out.py`
 generate scenarios from seeds, `meshes.py` builds common networks, `twins.py` has one in both the world and the
-kernel, and `mqtt/` has devices and a model of a broker.
+kernel, `cameras.py` fills slow links, and `mqtt/` has devices and a model of a broker.
 """
 
 from .world.hosts import Host, Interface

@@ -20,7 +20,8 @@ loss, and rule 3 therefore spares it. It differs from a *deletion* (`current.py`
 | `catch_up.py` | the batches with which a new cursor begins |
 | `cursor.py` | the batches that one subscription lacks: the only queue of a publisher |
 | `multiplexer.py` | the cursors of one connection, which take turns within its window |
-| `overlap.py` | the exception to equal turns: a viewer that is out of step with a plain subscription |
+| `overlap.py` | the exceptions to equal turns, for viewers that are out of step with plain subscriptions |
+| `budget.py` | the rates that decide when those exceptions apply |
 | `frames.py` | what both ends send |
 | `reader.py` | what one subscription has received from one publisher |
 """

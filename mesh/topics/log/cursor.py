@@ -70,6 +70,8 @@ class CursorOwner:
         on_drop: called with the messages by topic that one of its cursors has dropped.
         loose_bytes: the size of the loose batches that its cursors have not sent.
         holders: by the `id` of each such batch, the number of those cursors.
+        appended_bytes: the encoded size of all batches that its cursors were ever given. A shared batch counts once.
+        last_appended: the position and the `id` of the newest of them. A reference would keep it in memory.
     """
 
     def __init__(self) -> None:
@@ -78,6 +80,8 @@ class CursorOwner:
         self.on_drop: Callable[[Counter[str]], None] = lambda _dropped: None
         self.loose_bytes = 0
         self.holders: dict[int, int] = {}
+        self.appended_bytes = 0
+        self.last_appended = (0, 0)
 
     def may_receive(self, topic: bytes) -> bool:
         """Return whether it has the permission for a topic."""
@@ -206,22 +210,11 @@ class Cursor:
         topics = {name for batch in self.unsent for name in batch.last}
         return sum(batch.count for batch in self.unsent) <= len(topics)
 
-    def round_bytes(self) -> int:
-        """Estimate the size of one message of each topic, from the newest unsent batches."""
-        size = 0
-        topics: set[str] = set()
-        for batch in islice(reversed(self.unsent), _MAX_SEARCHED_BATCHES):
-            if not topics.isdisjoint(batch.last):
-                break
-            topics.update(batch.last)
-            size += len(batch.content)
-        return size
-
     def is_midway(self) -> bool:
         """Return whether it has begun to send a batch or a round. A pause would make the rest of them old."""
         return self.offset > 0 or self._is_in_round(self.unsent[0])
 
-    def needs_new_round(self) -> bool:
+    def _needs_new_round(self) -> bool:
         """Return whether `latest` has skipped messages, and none of the newer ones that replace them has been begun."""
         batch = self.unsent[0]
         return self.latest and batch.retention is Retention.SUMMARY and not self._is_in_round(batch)
@@ -233,7 +226,12 @@ class Cursor:
         is_alone = not self.unsent
         self.unsent.append(batch)
         self._account(batch, 1)
-        self.appended_bytes += len(batch.content)
+        size = len(batch.content)
+        self.appended_bytes += size
+        identity = (batch.until, id(batch))
+        if identity != self.owner.last_appended:
+            self.owner.last_appended = identity
+            self.owner.appended_bytes += size
         if batch.last:
             self.messages_until = batch.until
         if batch.retention is Retention.WAITED:
@@ -440,7 +438,7 @@ class Cursor:
         """Record that this many bytes of the first unsent batch were sent."""
         self.offset += size
         batch = self.unsent[0]
-        if self.latest and self.needs_new_round():
+        if self.latest and self._needs_new_round():
             self._round_until = self.end
         if self.offset == len(batch.content):
             self.offset = 0

@@ -254,7 +254,7 @@ class Multiplexer:
         first = next(iter(ready))
         if self._overlaps is None:
             if first.is_viewer and self.window.has_seen_queue and not self._carrier.is_local:
-                self._overlaps = Overlaps(ready)
+                self._overlaps = Overlaps(ready, self._arrival_of)
             return first
         substitute = self._overlaps.substitute(first)
         if substitute is not first:

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections import Counter
-from itertools import count, pairwise
+from itertools import count
 from random import Random
 
 import pytest
@@ -11,6 +11,7 @@ import pytest
 import covey
 from covey.mesh.internal import ping_publishers
 from tests.simulation import simulated
+from tests.simulation.cameras import Listener, film_together, raise_alarms
 from tests.simulation.meshes import meet, two_sites
 from tests.simulation.mqtt.site import Device, start_broker
 
@@ -20,41 +21,6 @@ RATE = 2.5e6
 """The link's bytes per second."""
 FIRST_BURST = 3
 """The alarms that may wait for what the kernel has taken before the link proved slow."""
-
-
-class Listener:
-    """A subscription with its messages and their delays."""
-
-    @classmethod
-    async def start(cls, process, pattern, **options):
-        self = cls()
-        self.messages = []
-        self.delays = []
-        self.arrivals = []
-        self.subscription = process.call(process.node.subscribe, pattern, **options)
-        await process.enter(process.call(self.subscription.on_message, self._note))
-        return self
-
-    def _note(self, message):
-        self.messages.append(message)
-        self.delays.append(time.time() - message.sent)
-        self.arrivals.append(time.time())
-
-    @property
-    def longest_gap(self):
-        return max(later - earlier for earlier, later in pairwise([*self.arrivals, time.time()]))
-
-    @property
-    def size(self):
-        return sum(len(message.data) for message in self.messages)
-
-    @property
-    def accounted(self):
-        one = self.subscription
-        return len(self.messages) + one.missed + one.skipped + one.expired
-
-    def is_in_order(self):
-        return all(first.published < second.published for first, second in pairwise(self.messages))
 
 
 async def start_nodes(world, stations=1, **options):
@@ -77,13 +43,6 @@ async def chatter(node):
         for number in range(100):
             await node.publish(f"cam/{number}", bytes(400 + number))
         await asyncio.sleep(0.01)
-
-
-async def raise_alarms(node, alarms=20):
-    for number in range(alarms):
-        await asyncio.sleep(0.1)
-        await node.publish("alarm", number)
-    await asyncio.sleep(0.3)
 
 
 LOADS = {
@@ -618,13 +577,6 @@ async def test_an_overloaded_stream_with_max_age_stays_fresh(world, size):
     assert (frames.accounted, frames.subscription.missed) == (published, 0)
 
 
-async def film_together(node, cameras, size, interval):
-    while True:
-        for camera in range(cameras):
-            await node.publish(f"cam/{camera}", bytes(size))
-        await asyncio.sleep(interval)
-
-
 @pytest.mark.parametrize(
     ("cameras", "size", "interval"),
     [(3, 60_000, 0.1), (10, 20_000, 0.1), (4, 20_000, 0.03), (5, 50_000, 0.15)],
@@ -645,193 +597,6 @@ async def test_topics_that_are_published_together_share_a_full_link_with_max_age
     assert len(counts) == cameras
     assert min(counts.values()) > 0.6 * max(counts.values())
     assert frames.size > 0.8 * rate * 4
-
-
-async def start_late_station(world, rate, publish):
-    """Return a robot that runs `publish(node)` behind a slow link, and a station that starts some seconds later."""
-    lan = world.link()
-    robot = await world.host("robot", lan).start_node()
-    robot.host.interface.bandwidth = rate
-    robot.run(publish(robot.node))
-    await asyncio.sleep(3)
-    return robot, await world.host("station", lan).start_node()
-
-
-async def join_filming(world, rate, load, cameras, size, viewers):
-    """Return a recorder and its viewers, which start behind because the cameras are already running."""
-    interval = cameras * size / (load * rate)
-    _, station = await start_late_station(
-        world, rate, lambda node: film_together(node, cameras, size, interval)
-    )
-    return [await Listener.start(station, "cam/", **options) for options in ({}, *viewers)]
-
-
-@pytest.mark.parametrize(
-    ("cameras", "size", "viewers"),
-    [
-        (1, 24_000, [{"latest": True}]),
-        (1, 3000, [{"max_age": 0.5}]),
-        (3, 20_000, [{"latest": True}]),
-        (1, 24_000, [{"latest": True}, {"max_age": 0.5}]),
-    ],
-)
-@simulated
-async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cameras, size, viewers):
-    listeners = await join_filming(world, 400_000, 0.6, cameras, size, viewers)
-    await asyncio.sleep(6)
-    recorder = listeners[0]
-    assert recorder.delays[-1] > 0.5
-    assert all(viewer.size > 0.05 * recorder.size for viewer in listeners)
-    await asyncio.sleep(12)
-    for listener in listeners:
-        listener.messages.clear()
-    await asyncio.sleep(3)
-    assert recorder.delays[-1] < 0.3
-    assert recorder.subscription.missed == 0
-    assert all(viewer.size == recorder.size for viewer in listeners)
-
-
-@pytest.mark.parametrize(
-    ("rate", "load", "cameras", "size", "viewers", "seconds"),
-    [
-        (400_000, 0.84, 1, 24_000, [{"latest": True}, {"max_age": 0.5}], 70),
-        (2_500_000, 0.7, 1, 1_000_000, [{"latest": True}], 22),
-        (2_500_000, 0.7, 3, 400_000, [{"latest": True}], 22),
-    ],
-)
-@simulated
-async def test_a_recorder_catches_up_on_a_nearly_full_link(
-    world, rate, load, cameras, size, viewers, seconds
-):
-    listeners = await join_filming(world, rate, load, cameras, size, viewers)
-    await asyncio.sleep(seconds)
-    for listener in listeners:
-        assert listener.messages
-        listener.messages.clear()
-    await asyncio.sleep(3)
-    recorder = listeners[0]
-    assert recorder.delays[-1] < 0.1 + 1.1 * cameras * size / rate
-    assert all(viewer.size == recorder.size for viewer in listeners)
-
-
-@pytest.mark.parametrize(
-    ("front_size", "rear_size", "options"),
-    [
-        (46_000, 18_000, {"latest": True}),
-        (46_000, 18_000, {"max_age": 0.5}),
-        (46_000, 18_000, {"max_age": 5}),
-        (31_000, 43_000, {"max_age": 5}),
-    ],
-)
-@simulated
-async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(
-    world, front_size, rear_size, options
-):
-    async def film_both(node):
-        while True:
-            await node.publish("cam/front", bytes(front_size))
-            await node.publish("cam/rear", bytes(rear_size))
-            await asyncio.sleep(0.2)
-
-    _, station = await start_late_station(world, 400_000, film_both)
-    recorder = await Listener.start(station, "cam/front")
-    viewer = await Listener.start(station, "cam/", **options)
-    await asyncio.sleep(20)
-    viewer.messages.clear()
-    await asyncio.sleep(3)
-    assert recorder.delays[-1] < 0.7
-    assert recorder.subscription.missed == 0
-    assert {message.topic for message in viewer.messages} == {"cam/front", "cam/rear"}
-
-
-@simulated
-async def test_a_light_plain_subscription_does_not_wait_for_the_backlog_of_a_wide_viewer(world):
-    robot, station = await start_late_station(
-        world, 400_000, lambda node: film_together(node, 1, 24_000, 0.075)
-    )
-    await Listener.start(station, "", max_age=5)
-    alarms = await Listener.start(station, "alarm")
-    robot.run(raise_alarms(robot.node, 1000))
-    await asyncio.sleep(5)
-    station.host.unplug()
-    await asyncio.sleep(3)
-    station.host.plug()
-    await asyncio.sleep(3)
-    alarms.delays.clear()
-    await asyncio.sleep(4)
-    assert max(alarms.delays) < 0.3
-    assert alarms.subscription.missed == 0
-
-
-@pytest.mark.parametrize(("load", "max_gap"), [(0.86, 2.2), (0.94, 0.5)])
-@simulated
-async def test_a_viewer_stays_fresh_whether_or_not_its_recorder_can_catch_up(world, load, max_gap):
-    recorder, viewer = await join_filming(world, 400_000, load, 1, 24_000, [{"latest": True}])
-    await asyncio.sleep(5)
-    viewer.delays.clear()
-    viewer.arrivals.clear()
-    await asyncio.sleep(25)
-    assert recorder.delays[-1] > 0.8
-    assert max(viewer.delays) < 0.5
-    assert viewer.longest_gap < max_gap
-
-
-@simulated
-async def test_a_viewer_of_small_messages_yields_without_long_pauses(world):
-    lan = world.link()
-    robot = await world.host("robot", lan).start_node()
-    robot.host.interface.bandwidth = 1_000_000
-    robot.run(film_together(robot.node, 1, 50_000, 0.066))
-
-    async def steer():
-        while True:
-            await robot.node.publish("drive", bytes(4000))
-            await asyncio.sleep(0.05)
-
-    robot.run(steer())
-    await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
-    recorder = await Listener.start(station, "")
-    await Listener.start(station, "cam/", latest=True)
-    commands = await Listener.start(station, "drive", max_age=0.5)
-    await asyncio.sleep(4)
-    commands.arrivals.clear()
-    await asyncio.sleep(10)
-    assert 1 < recorder.delays[-1] < 3
-    assert commands.longest_gap < 0.5
-
-
-@simulated
-async def test_many_light_viewers_do_not_leave_a_recorder_ever_further_behind(world):
-    lan = world.link()
-    robot = await world.host("robot", lan).start_node()
-    robot.host.interface.bandwidth = 400_000
-    robot.run(film_together(robot.node, 40, 17_000, 2.4))
-    await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
-    for camera in range(40):
-        await Listener.start(station, f"cam/{camera}", exact=True, latest=True)
-    recorder = await Listener.start(station, "cam/")
-    await asyncio.sleep(30)
-    assert recorder.delays[-1] < 8
-
-
-@simulated
-async def test_a_light_viewer_never_yields_to_its_recorder(world):
-    lan = world.link()
-    robot = await world.host("robot", lan).start_node()
-    robot.host.interface.bandwidth = 400_000
-    robot.run(film_together(robot.node, 1, 24_000, 0.07))
-    await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
-    recorder = await Listener.start(station, "")
-    await Listener.start(station, "cam/", latest=True)
-    alarms = await Listener.start(station, "alarm", max_age=0.5)
-    await asyncio.sleep(2)
-    await robot.run(raise_alarms(robot.node, 80))
-    assert recorder.delays[-1] > 1
-    assert len(alarms.messages) == 80
-    assert max(alarms.delays) < 0.2
 
 
 @simulated

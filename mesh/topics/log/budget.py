@@ -1,0 +1,191 @@
+"""Measures a busy link, and divides it between viewers and recorders. `overlap.py` explains both, and applies this."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+from .cursor import Cursor, CursorOwner
+
+REVIEW_INTERVAL: Final = 50_000_000
+"""Nanoseconds between updates of the rates."""
+_PATIENCE: Final = 10**9
+"""Turns stay equal until batches have waited this many nanoseconds without a break, because a link that is idle now and
+then carries all copies."""
+_MEMORY: Final = 4.0
+"""The time constant of the rates, in seconds. With less, a few large messages would look like an overload."""
+_LIGHT_SHARE: Final = 1 / 16
+"""The lightest viewers never yield while they together want at most this fraction of the recorders' bytes, so that an
+urgent topic never waits."""
+_MIN_SHARE: Final = 1 / 32
+"""The other viewers together keep this fraction of the capacity, so that they never stop."""
+_MAX_COST: Final = 30 * 10**9
+"""A recorder that waits for a wider cursor also waits for its other topics. That may prolong its catching up by at most
+this many nanoseconds."""
+_THROTTLING_BYTES: Final = 8 << 20
+"""A recorder with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
+
+
+class _Rate:
+    """The moving average of a counter of bytes.
+
+    Attributes:
+        mean: the recent bytes per second.
+        ripple: how far that swings around the true rate, because the bytes come in bursts.
+    """
+
+    def __init__(self, total: int = 0) -> None:
+        self.mean = 0.0
+        self.ripple = 0.0
+        self._total = total
+        self._span = 0.0
+        """The seconds that the average covers."""
+
+    def update(self, total: int, seconds: float) -> None:
+        """Add the counter's value, some seconds after the previous one."""
+        self._span = max(seconds, min(self._span + seconds, _MEMORY))
+        decay = 1 - seconds / self._span
+        increase = (total - self._total) / self._span
+        self._total = total
+        self.ripple = max(decay * self.ripple, increase / 2)
+        self.mean = decay * self.mean + increase
+
+    @property
+    def low(self) -> float:
+        """The lowest true rate that explains the mean."""
+        return self.mean - self.ripple
+
+
+class Budget:
+    """The rates of one connection since batches began to wait. Only then does its traffic show its capacity.
+
+    Attributes:
+        yielding: the viewers that have used up their share.
+        waiting: the recorders that wait for the cursors just behind them.
+        horizon: the oldest position for which they wait. A cursor that still loses ground soon falls behind it.
+    """
+
+    def __init__(self, owner: CursorOwner, now: int) -> None:
+        self.yielding: set[Cursor] = set()
+        self.waiting: set[Cursor] = set()
+        self.horizon = now
+        self.reviewed_at = now
+        self._began = now
+        self._owner = owner
+        self._demands: dict[Cursor, _Rate] = {}
+        """The rate at which each overlapping cursor is given batches."""
+        self._one_copy = _Rate(owner.appended_bytes)
+        """The demand of all cursors, if each batch is sent once."""
+        self._sent_bytes = 0
+        self._capacity = _Rate()
+        self._overlapping_bytes = 0
+        self._available = _Rate()
+        """The part of the capacity that the other cursors leave to the overlapping ones."""
+        self._share = 0.0
+        """The bytes per second that each viewer in `_debts` may send on its own while a recorder has batches."""
+        self._debts: dict[Cursor, float] = {}
+        """The bytes that each has sent in that way, less its share up to the last review."""
+
+    def count(self, sharing: Sequence[Cursor], size: int) -> None:
+        """Record a piece that was sent for these cursors."""
+        self._sent_bytes += size
+        if not self._demands.keys().isdisjoint(sharing):
+            self._overlapping_bytes += size
+
+    def charge(self, viewers: Sequence[Cursor], size: int) -> None:
+        """Record that a piece for these viewers has delayed a recorder."""
+        for viewer in filter(self._debts.__contains__, viewers):
+            self._debts[viewer] += size / len(viewers)
+            # Until the next review, a viewer could send so many small messages that it would then pause for long.
+            if self._debts[viewer] > self._share * REVIEW_INTERVAL / 1e9:
+                self.yielding.add(viewer)
+
+    def remove(self, cursor: Cursor) -> None:
+        """Forget a cursor that no longer overlaps."""
+        self._demands.pop(cursor, None)
+        self._debts.pop(cursor, None)
+        self.yielding.discard(cursor)
+        self.waiting.discard(cursor)
+
+    def review(self, overlapping: Collection[Cursor], followers: Collection[Cursor], now: int) -> None:
+        """Update the rates, and decide who yields and who waits.
+
+        Args:
+            followers: the cursors that share the frames of the last recorder, or that it waits for. They do not yield.
+        """
+        seconds = (now - self.reviewed_at) / 1e9
+        self.reviewed_at = now
+        self._update_rates(overlapping, seconds)
+        if now < self._began + _PATIENCE:
+            return
+        recorders = [cursor for cursor in overlapping if not cursor.is_viewer]
+        viewers = [cursor for cursor in overlapping if cursor.is_viewer and cursor not in followers]
+        heavy, light_demand = self._without_lightest(viewers, _LIGHT_SHARE * self._demand_of(recorders))
+        available = self._available.mean - light_demand
+        minimum = _MIN_SHARE * available
+        if not self._can_catch_up(recorders, available - minimum):
+            self._debts = {}
+            self.yielding = set()
+            self.waiting = set()
+            return
+        spare = available - self._demand_of({*recorders, *followers})
+        self._share = max(spare / 2, minimum) / max(1, len(heavy))
+        self._debts = {one: max(0.0, self._debts.get(one, 0.0) - seconds * self._share) for one in heavy}
+        self.yielding = {viewer for viewer, debt in self._debts.items() if debt}
+        self._plan_waiting(recorders, now)
+
+    def _update_rates(self, overlapping: Collection[Cursor], seconds: float) -> None:
+        self._one_copy.update(self._owner.appended_bytes, seconds)
+        self._capacity.update(self._sent_bytes, seconds)
+        if self._demands:
+            self._available.update(self._overlapping_bytes, seconds)
+        for cursor in overlapping:
+            if cursor in self._demands:
+                self._demands[cursor].update(cursor.appended_bytes, seconds)
+            else:
+                self._demands[cursor] = _Rate(cursor.appended_bytes)
+
+    def _mean_demand(self, cursor: Cursor) -> float:
+        return self._demands[cursor].mean
+
+    def _demand_of(self, cursors: Iterable[Cursor]) -> float:
+        """Return the most that some cursors need together, if they share frames where they can."""
+        return min(sum(map(self._mean_demand, cursors)), self._one_copy.mean)
+
+    def _without_lightest(self, viewers: Iterable[Cursor], limit: float) -> tuple[list[Cursor], float]:
+        """Remove the lightest viewers, up to a total demand. Return the others, and the demand that was removed."""
+        heavy = sorted(viewers, key=self._mean_demand, reverse=True)
+        removed = 0.0
+        while heavy and removed + self._mean_demand(heavy[-1]) <= limit:
+            removed += self._mean_demand(heavy.pop())
+        return heavy, removed
+
+    def _can_catch_up(self, recorders: Sequence[Cursor], capacity: float) -> bool:
+        if any(recorder.waited_bytes >= _THROTTLING_BYTES for recorder in recorders):
+            return False
+        separately = sum(self._demands[recorder].low for recorder in recorders)
+        return min(separately, self._one_copy.low) < capacity
+
+    def _plan_waiting(self, recorders: Sequence[Cursor], now: int) -> None:
+        """Decide which recorders wait, and for how old a backlog."""
+        starved = {cursor for cursor in self._above_fair_share() if not cursor.is_viewer}
+        # The other recorders run ahead, so they may need their own copies.
+        copies = sum(self._mean_demand(recorder) for recorder in recorders if recorder not in starved)
+        together = self._one_copy.mean + copies
+        alone = self._demand_of(recorders)
+        capacity = self._capacity.mean
+        if together >= capacity:
+            self.waiting = set()
+            return
+        self.waiting = starved
+        # Making up for one second of lag takes `demand / (capacity - demand)` seconds.
+        cost_per_lag = together / (capacity - together) - alone / (capacity - alone)
+        self.horizon = now - int(_MAX_COST / cost_per_lag) if cost_per_lag > 0 else 0
+
+    def _above_fair_share(self) -> list[Cursor]:
+        """Return the cursors that want more than their max-min fair share, which is what equal turns give them."""
+        unsatisfied = sorted(self._demands, key=self._mean_demand, reverse=True)
+        remaining = self._available.mean
+        while unsatisfied and self._mean_demand(unsatisfied[-1]) <= remaining / len(unsatisfied):
+            remaining -= self._mean_demand(unsatisfied.pop())
+        return unsatisfied

@@ -1,0 +1,236 @@
+"""A plain subscription stays current next to those with `latest` or `max_age`, if one copy fits the link."""
+
+import asyncio
+
+import pytest
+
+from tests.simulation import simulated
+from tests.simulation.cameras import Listener, film_together, raise_alarms
+
+pytestmark = pytest.mark.integration
+
+
+async def start_late_station(world, rate, publish):
+    """Return a robot that runs `publish(node)` behind a slow link, and a station that starts some seconds later."""
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = rate
+    robot.run(publish(robot.node))
+    await asyncio.sleep(3)
+    return robot, await world.host("station", lan).start_node()
+
+
+async def join_filming(world, rate, load, cameras, size, viewers):
+    """Return a recorder and its viewers, which start behind because the cameras are already running."""
+    interval = cameras * size / (load * rate)
+    _, station = await start_late_station(
+        world, rate, lambda node: film_together(node, cameras, size, interval)
+    )
+    return [await Listener.start(station, "cam/", **options) for options in ({}, *viewers)]
+
+
+@pytest.mark.parametrize(
+    ("cameras", "size", "viewers"),
+    [
+        (1, 24_000, [{"latest": True}]),
+        (1, 3000, [{"max_age": 0.5}]),
+        (3, 20_000, [{"latest": True}]),
+        (1, 24_000, [{"latest": True}, {"max_age": 0.5}]),
+    ],
+)
+@simulated
+async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cameras, size, viewers):
+    listeners = await join_filming(world, 400_000, 0.6, cameras, size, viewers)
+    await asyncio.sleep(6)
+    recorder = listeners[0]
+    assert recorder.delays[-1] > 0.5
+    assert all(viewer.size > 0.05 * recorder.size for viewer in listeners)
+    await asyncio.sleep(12)
+    for listener in listeners:
+        listener.messages.clear()
+    await asyncio.sleep(3)
+    assert recorder.delays[-1] < 0.3
+    assert recorder.subscription.missed == 0
+    assert all(viewer.size == recorder.size for viewer in listeners)
+
+
+@pytest.mark.parametrize(
+    ("rate", "load", "cameras", "size", "viewers", "seconds"),
+    [
+        (400_000, 0.84, 1, 24_000, [{"latest": True}, {"max_age": 0.5}], 70),
+        (2_500_000, 0.7, 1, 1_000_000, [{"latest": True}], 22),
+        (2_500_000, 0.7, 3, 400_000, [{"latest": True}], 22),
+    ],
+)
+@simulated
+async def test_a_recorder_catches_up_on_a_nearly_full_link(
+    world, rate, load, cameras, size, viewers, seconds
+):
+    listeners = await join_filming(world, rate, load, cameras, size, viewers)
+    await asyncio.sleep(seconds)
+    for listener in listeners:
+        assert listener.messages
+        listener.messages.clear()
+    await asyncio.sleep(3)
+    recorder = listeners[0]
+    assert recorder.delays[-1] < 0.1 + 1.1 * cameras * size / rate
+    assert all(viewer.size == recorder.size for viewer in listeners)
+
+
+LATEST = ("cam/", {"latest": True})
+FRESH = ("cam/", {"max_age": 0.5})
+PATIENT = ("cam/", {"max_age": 30})
+
+
+@pytest.mark.parametrize(
+    ("front_size", "rear_size", "recorded", "viewed"),
+    [
+        (46_000, 18_000, ["cam/front"], [LATEST]),
+        (46_000, 18_000, ["cam/front"], [FRESH]),
+        (46_000, 18_000, ["cam/front"], [("cam/", {"max_age": 5})]),
+        (31_000, 43_000, ["cam/front"], [("cam/", {"max_age": 5})]),
+        (22_000, 26_000, ["cam/front"], [PATIENT, PATIENT]),
+        (29_000, 19_000, ["cam/front"], [PATIENT, ("", {"max_age": 5}), LATEST]),
+        (30_000, 30_000, ["cam/front", "cam/rear"], [LATEST]),
+        (30_000, 30_000, ["cam/front", "cam/rear"], [PATIENT]),
+        (
+            30_000,
+            30_000,
+            ["cam/front"],
+            [PATIENT, ("cam/rear", {"latest": True}), ("cam/rear", {"max_age": 2})],
+        ),
+        (30_000, 30_000, ["cam/"], [PATIENT, LATEST, LATEST]),
+        # Small messages of both topics form one batch, which the recorder cannot share.
+        (15_000, 15_500, ["cam/rear"], [LATEST, *[("", {"max_age": age}) for age in (1, 2, 3, 4, 5)]]),
+        # The link cannot carry what the viewer wants.
+        (46_000, 60_000, ["cam/front"], [PATIENT]),
+    ],
+)
+@simulated
+async def test_recorders_catch_up_next_to_any_viewers(world, front_size, rear_size, recorded, viewed):
+    async def film_both(node):
+        while True:
+            await node.publish("cam/front", bytes(front_size))
+            await node.publish("cam/rear", bytes(rear_size))
+            await asyncio.sleep(0.2)
+
+    _, station = await start_late_station(world, 400_000, film_both)
+    recorders = [await Listener.start(station, pattern) for pattern in recorded]
+    viewers = [await Listener.start(station, pattern, **options) for pattern, options in viewed]
+    await asyncio.sleep(30)
+    for viewer in viewers:
+        viewer.messages.clear()
+    await asyncio.sleep(3)
+    for recorder in recorders:
+        assert recorder.delays[-1] < 0.7
+        assert recorder.longest_gap < 3
+        assert recorder.subscription.missed == 0
+    assert all(viewer.messages for viewer in viewers)
+    assert {message.topic for message in viewers[0].messages} == {"cam/front", "cam/rear"}
+
+
+@pytest.mark.parametrize("closed", [0, 1, 2])
+@simulated
+async def test_the_others_go_on_when_a_subscription_closes_while_viewers_yield(world, closed):
+    _, station = await start_late_station(world, 400_000, lambda node: film_together(node, 1, 24_000, 0.1))
+    listeners = [
+        await Listener.start(station, pattern, **options)
+        for pattern, options in [("cam/", {}), LATEST, FRESH]
+    ]
+    await asyncio.sleep(5)
+    assert listeners[0].delays[-1] > 0.7
+    await station.run(listeners.pop(closed).subscription.aclose())
+    await asyncio.sleep(15)
+    for listener in listeners:
+        assert listener.delays[-1] < 0.7
+        assert listener.longest_gap < 2
+
+
+@simulated
+async def test_a_light_plain_subscription_does_not_wait_for_the_backlog_of_a_wide_viewer(world):
+    robot, station = await start_late_station(
+        world, 400_000, lambda node: film_together(node, 1, 24_000, 0.075)
+    )
+    await Listener.start(station, "", max_age=5)
+    alarms = await Listener.start(station, "alarm")
+    robot.run(raise_alarms(robot.node, 1000))
+    await asyncio.sleep(5)
+    station.host.unplug()
+    await asyncio.sleep(3)
+    station.host.plug()
+    await asyncio.sleep(3)
+    alarms.delays.clear()
+    await asyncio.sleep(4)
+    assert max(alarms.delays) < 0.3
+    assert alarms.subscription.missed == 0
+
+
+@pytest.mark.parametrize(("load", "max_gap"), [(0.86, 2.2), (0.94, 0.5)])
+@simulated
+async def test_a_viewer_stays_fresh_whether_or_not_its_recorder_can_catch_up(world, load, max_gap):
+    recorder, viewer = await join_filming(world, 400_000, load, 1, 24_000, [{"latest": True}])
+    await asyncio.sleep(5)
+    viewer.delays.clear()
+    viewer.arrivals.clear()
+    await asyncio.sleep(25)
+    assert recorder.delays[-1] > 0.8
+    assert max(viewer.delays) < 0.5
+    assert viewer.longest_gap < max_gap
+
+
+@simulated
+async def test_a_viewer_of_small_messages_yields_without_long_pauses(world):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 1_000_000
+    robot.run(film_together(robot.node, 1, 50_000, 0.066))
+
+    async def steer():
+        while True:
+            await robot.node.publish("drive", bytes(4000))
+            await asyncio.sleep(0.05)
+
+    robot.run(steer())
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    recorder = await Listener.start(station, "")
+    await Listener.start(station, "cam/", latest=True)
+    commands = await Listener.start(station, "drive", max_age=0.5)
+    await asyncio.sleep(4)
+    commands.arrivals.clear()
+    await asyncio.sleep(10)
+    assert 1 < recorder.delays[-1] < 3
+    assert commands.longest_gap < 0.5
+
+
+@simulated
+async def test_many_light_viewers_do_not_leave_a_recorder_ever_further_behind(world):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 400_000
+    robot.run(film_together(robot.node, 40, 17_000, 2.4))
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    for camera in range(40):
+        await Listener.start(station, f"cam/{camera}", exact=True, latest=True)
+    recorder = await Listener.start(station, "cam/")
+    await asyncio.sleep(30)
+    assert recorder.delays[-1] < 8
+
+
+@simulated
+async def test_a_light_viewer_never_yields_to_its_recorder(world):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 400_000
+    robot.run(film_together(robot.node, 1, 24_000, 0.07))
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    recorder = await Listener.start(station, "")
+    await Listener.start(station, "cam/", latest=True)
+    alarms = await Listener.start(station, "alarm", max_age=0.5)
+    await asyncio.sleep(2)
+    await robot.run(raise_alarms(robot.node, 80))
+    assert recorder.delays[-1] > 1
+    assert len(alarms.messages) == 80
+    assert max(alarms.delays) < 0.2
