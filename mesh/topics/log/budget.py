@@ -81,8 +81,9 @@ class Budget:
         self._overlapping_bytes = 0
         self._available = _Rate()
         """The part of the capacity that the other cursors leave to the overlapping ones."""
+        self._limited: set[Cursor] = set()
         self._share = 0.0
-        """The bytes per second that each viewer in `_debts` may send on its own while a recorder has batches."""
+        """The bytes per second that each viewer in `_limited` may send on its own while a recorder has batches."""
         self._debts: dict[Cursor, float] = {}
         """The bytes that each has sent in that way, less its share up to the last review."""
 
@@ -94,8 +95,8 @@ class Budget:
 
     def charge(self, viewers: Sequence[Cursor], size: int) -> None:
         """Record that a piece for these viewers has delayed a recorder."""
-        for viewer in filter(self._debts.__contains__, viewers):
-            self._debts[viewer] += size / len(viewers)
+        for viewer in filter(self._limited.__contains__, viewers):
+            self._debts[viewer] = self._debts.get(viewer, 0.0) + size / len(viewers)
             # Until the next review, a viewer could send so many small messages that it would then pause for long.
             if self._debts[viewer] > self._share * REVIEW_INTERVAL / 1e9:
                 self.yielding.add(viewer)
@@ -103,6 +104,7 @@ class Budget:
     def remove(self, cursor: Cursor) -> None:
         """Forget a cursor that no longer overlaps."""
         self._demands.pop(cursor, None)
+        self._limited.discard(cursor)
         self._debts.pop(cursor, None)
         self.yielding.discard(cursor)
         self.waiting.discard(cursor)
@@ -124,14 +126,17 @@ class Budget:
         available = self._available.mean - light_demand
         minimum = _MIN_SHARE * available
         if not self._can_catch_up(recorders, available - minimum):
+            self._limited = set()
             self._debts = {}
             self.yielding = set()
             self.waiting = set()
             return
         spare = available - self._demand_of({*recorders, *followers})
         self._share = max(spare / 2, minimum) / max(1, len(heavy))
-        self._debts = {one: max(0.0, self._debts.get(one, 0.0) - seconds * self._share) for one in heavy}
-        self.yielding = {viewer for viewer, debt in self._debts.items() if debt}
+        self._limited = {*heavy}
+        repaid = seconds * self._share
+        self._debts = {viewer: debt - repaid for viewer, debt in self._debts.items() if debt > repaid}
+        self.yielding = self._limited.intersection(self._debts)
         self._plan_waiting(recorders, now)
 
     def _update_rates(self, overlapping: Collection[Cursor], seconds: float) -> None:

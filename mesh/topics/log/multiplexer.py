@@ -264,7 +264,7 @@ class Multiplexer:
 
     def _refresh(self, viewer: Cursor) -> None:
         stays_in_step = self._overlaps is not None and self._overlaps.stays_in_step(viewer)
-        viewer.refresh(self._arrival_of(viewer), defers_latest=stays_in_step)
+        viewer.refresh(self._arrival_of(viewer, viewer.unsent[0]), defers_latest=stays_in_step)
 
     def _may_be_separate(self, batch: Batch) -> bool:
         """Return whether a batch's pieces may be frames of their own, which on one machine use shared memory."""
@@ -302,10 +302,10 @@ class Multiplexer:
                 break
         return found
 
-    def _arrival_of(self, cursor: Cursor) -> int:
-        """Estimate when a cursor's next batch will have arrived, if it is begun now and shares the path with others."""
+    def _arrival_of(self, cursor: Cursor, batch: Batch) -> int:
+        """Estimate when a cursor's batch will have arrived, if it is begun now and shares the path with others."""
         window = self.window
-        round_trips = 1 + len(self._ready) * len(cursor.unsent[0].content) / window.size
+        round_trips = 1 + len(self._ready) * len(batch.content) / window.size
         delay = int(1e9 * window.rtt * round_trips) if window.has_seen_queue else 0
         # However slow the path seems, the newer batches are tried. Otherwise the estimate could never improve.
         return self._now() + min(delay, 3 * cursor.max_age // 4)

@@ -29,10 +29,10 @@ class Overlaps:
 
     Args:
         ready: the cursors that have unsent batches. The multiplexer keeps this collection up to date.
-        arrival_of: estimates when the next batch of a cursor would arrive.
+        arrival_of: estimates when a batch would arrive if a cursor began it now.
     """
 
-    def __init__(self, ready: Collection[Cursor], arrival_of: Callable[[Cursor], int]) -> None:
+    def __init__(self, ready: Collection[Cursor], arrival_of: Callable[[Cursor, Batch], int]) -> None:
         self._ready = ready
         self._arrival_of = arrival_of
         self._partners: dict[Cursor, set[Cursor]] = {}
@@ -136,7 +136,7 @@ class Overlaps:
     def _will_send(self, cursor: Cursor, batch: Batch) -> bool:
         """Return whether a ready cursor has a batch, and is not about to leave it out."""
         would_skip = cursor.latest and not cursor.is_midway()
-        would_expire = cursor.max_age and batch.until < self._arrival_of(cursor) - cursor.max_age
+        would_expire = cursor.max_age and batch.until < self._arrival_of(cursor, batch) - cursor.max_age
         if would_skip or would_expire:
             return False
         index = bisect_left(cursor.unsent, batch.until, key=attrgetter("until"))

@@ -58,6 +58,7 @@ async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cam
     ("rate", "load", "cameras", "size", "viewers", "seconds"),
     [
         (400_000, 0.84, 1, 24_000, [{"latest": True}, {"max_age": 0.5}], 70),
+        (400_000, 0.87, 1, 16_600, [{"max_age": 0.5}], 90),
         (2_500_000, 0.7, 1, 1_000_000, [{"latest": True}], 22),
         (2_500_000, 0.7, 3, 400_000, [{"latest": True}], 22),
     ],
