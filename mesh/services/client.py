@@ -469,6 +469,10 @@ class Caller:
     def handle_grant(self, peer: Peer, grant: Grant) -> None:
         """Pass a grant to its scheduler, or return the slots of a reservation that has ended."""
         is_free = grant.slots > 0 and not grant.delay
+        is_vacancy = is_free and grant.blocks and not grant.number
+        if is_vacancy:
+            # It precedes the answer to one call. The provider had not read a further one, which takes the slot.
+            is_free = self._count_calls(peer, grant.service) <= 1
         if grant.blocks:
             self._set_load(peer, grant.service, Load.VACANT if is_free else Load.BLOCKING)
         else:
@@ -544,7 +548,7 @@ class Caller:
         call = self._waiting.get(answer.number)
         at_once = came_alone and len(self._waiting) == 1
         if call is None or call.peer.uuid.int != peer.uuid.int:
-            self.late += 1
+            self._handle_late_reply(peer)
             return
         if not answer.capacity:
             load = self.providers.loads.get((peer.uuid.int, call.service))
@@ -579,12 +583,23 @@ class Caller:
         else:
             failed = self._waiting.get(number)
             if failed is None or failed.peer.uuid != uuid:
-                self.late += 1
+                self._handle_late_reply(peer)
                 return
             failed.code = failure.code
             was_awaited = failed.resolve(_error_of(failure, failed))
             if not was_awaited:
                 self.late += 1
+
+    def _handle_late_reply(self, peer: Peer) -> None:
+        """Count the reply to an abandoned call. If a grant has preceded it, a pending call takes that slot."""
+        self.late += 1
+        for service in self.providers.capacities.get(peer.uuid.int, ()):
+            is_vacant = self.providers.loads.get((peer.uuid.int, service)) is Load.VACANT
+            if is_vacant and self._count_calls(peer, service):
+                self.use_vacancy(peer, service)
+
+    def _count_calls(self, peer: Peer, service: str) -> int:
+        return sum(call.service == service for call in self._calls(peer.uuid))
 
     def exited(self, uuid: UUID) -> None:
         """Handle the exit of a peer."""

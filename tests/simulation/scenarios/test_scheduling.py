@@ -800,6 +800,21 @@ async def test_idle_providers_share_a_loop_of_calls_evenly(world, handler, secon
     assert min(shares[name] for name in "abc") >= 12, shares
 
 
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@simulated
+async def test_calls_pass_over_a_provider_whose_grant_has_crossed_a_long_call(world, is_cancelled):
+    cluster, caller = await start(world, 2, 1, blocks=True)
+    first = cluster.occupy(caller, cluster.workers[0], 0.1)
+    await asyncio.sleep(0.05)
+    if is_cancelled:
+        first.cancel()
+    second = cluster.occupy(caller, cluster.workers[0], LONG)
+    await asyncio.sleep(0.2)
+    for _ in range(4):
+        assert await asyncio.wait_for(cluster.ask(caller), SOON) == "worker1"
+    await second
+
+
 async def shares_of_a_loop(cluster, caller, calls):
     answers = Counter([await cluster.ask(caller) for _ in range(calls)])
     return [answers[worker.node.name] for worker in cluster.workers]
