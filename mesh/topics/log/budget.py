@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from itertools import accumulate
 from typing import Final
 
 from .cursor import Cursor, CursorOwner
@@ -15,8 +16,10 @@ then carries all copies."""
 _MEMORY: Final = 4.0
 """The time constant of the rates, in seconds. With less, a few large messages would look like an overload."""
 _LIGHT_SHARE: Final = 1 / 16
-"""The lightest viewers never yield while they together want at most this fraction of the recorders' bytes, so that an
-urgent topic never waits."""
+"""A viewer that wants at most this fraction of the capacity is *light*. It may be urgent, so it does not yield."""
+_MAX_LIGHT_OF_SPARE: Final = 3 / 4
+"""If the light viewers together want more than this fraction of the spare capacity, only the lightest are exempt, up to
+a total of `_LIGHT_SHARE`."""
 _MIN_SHARE: Final = 1 / 32
 """The other viewers together keep this fraction of the capacity, so that they never stop."""
 _MAX_COST: Final = 30 * 10**9
@@ -81,9 +84,8 @@ class Budget:
         self._overlapping_bytes = 0
         self._available = _Rate()
         """The part of the capacity that the other cursors leave to the overlapping ones."""
-        self._limited: set[Cursor] = set()
-        self._share = 0.0
-        """The bytes per second that each viewer in `_limited` may send on its own while a recorder has batches."""
+        self._shares: dict[Cursor, float] = {}
+        """The bytes per second that each viewer may send on its own while a recorder has batches, if it is limited."""
         self._debts: dict[Cursor, float] = {}
         """The bytes that each has sent in that way, less its share up to the last review."""
 
@@ -95,16 +97,16 @@ class Budget:
 
     def charge(self, viewers: Sequence[Cursor], size: int) -> None:
         """Record that a piece for these viewers has delayed a recorder."""
-        for viewer in filter(self._limited.__contains__, viewers):
-            self._debts[viewer] = self._debts.get(viewer, 0.0) + size / len(viewers)
+        for viewer in filter(self._shares.__contains__, viewers):
+            self._debts[viewer] += size / len(viewers)
             # Until the next review, a viewer could send so many small messages that it would then pause for long.
-            if self._debts[viewer] > self._share * REVIEW_INTERVAL / 1e9:
+            if self._debts[viewer] > self._shares[viewer] * REVIEW_INTERVAL / 1e9:
                 self.yielding.add(viewer)
 
     def remove(self, cursor: Cursor) -> None:
         """Forget a cursor that no longer overlaps."""
         self._demands.pop(cursor, None)
-        self._limited.discard(cursor)
+        self._shares.pop(cursor, None)
         self._debts.pop(cursor, None)
         self.yielding.discard(cursor)
         self.waiting.discard(cursor)
@@ -122,21 +124,23 @@ class Budget:
             return
         recorders = [cursor for cursor in overlapping if not cursor.is_viewer]
         viewers = [cursor for cursor in overlapping if cursor.is_viewer and cursor not in followers]
-        heavy, light_demand = self._without_lightest(viewers, _LIGHT_SHARE * self._demand_of(recorders))
-        available = self._available.mean - light_demand
+        viewers.sort(key=self._mean_demand)
+        exempt = self._count_exempt(viewers, self._demand_of(recorders))
+        heavy = viewers[exempt:]
+        available = self._available.mean - sum(map(self._mean_demand, viewers[:exempt]))
         minimum = _MIN_SHARE * available
         if not self._can_catch_up(recorders, available - minimum):
-            self._limited = set()
+            self._shares = {}
             self._debts = {}
             self.yielding = set()
             self.waiting = set()
             return
         spare = available - self._demand_of({*recorders, *followers})
-        self._share = max(spare / 2, minimum) / max(1, len(heavy))
-        self._limited = {*heavy}
-        repaid = seconds * self._share
-        self._debts = {viewer: debt - repaid for viewer, debt in self._debts.items() if debt > repaid}
-        self.yielding = self._limited.intersection(self._debts)
+        self._shares = self._divide(max(spare / 2, minimum), heavy)
+        # An exempt viewer keeps its debt, or it could escape its share by being exempt now and then.
+        for viewer, share in self._shares.items():
+            self._debts[viewer] = max(0.0, self._debts.get(viewer, 0.0) - seconds * share)
+        self.yielding = {viewer for viewer in heavy if self._debts[viewer]}
         self._plan_waiting(recorders, now)
 
     def _update_rates(self, overlapping: Collection[Cursor], seconds: float) -> None:
@@ -157,13 +161,20 @@ class Budget:
         """Return the most that some cursors need together, if they share frames where they can."""
         return min(sum(map(self._mean_demand, cursors)), self._one_copy.mean)
 
-    def _without_lightest(self, viewers: Iterable[Cursor], limit: float) -> tuple[list[Cursor], float]:
-        """Remove the lightest viewers, up to a total demand. Return the others, and the demand that was removed."""
-        heavy = sorted(viewers, key=self._mean_demand, reverse=True)
-        removed = 0.0
-        while heavy and removed + self._mean_demand(heavy[-1]) <= limit:
-            removed += self._mean_demand(heavy.pop())
-        return heavy, removed
+    def _count_exempt(self, viewers: Sequence[Cursor], recorded: float) -> int:
+        """Return how many of some viewers, which are sorted by demand, are too light to yield."""
+        limit = _LIGHT_SHARE * self._available.mean
+        light = [demand for demand in map(self._mean_demand, viewers) if demand <= limit]
+        if sum(light) <= _MAX_LIGHT_OF_SPARE * (self._available.mean - recorded):
+            return len(light)
+        return sum(total <= limit for total in accumulate(light))
+
+    def _divide(self, rate: float, viewers: Sequence[Cursor]) -> dict[Cursor, float]:
+        """Divide half of a rate equally, and half by demand, so that a camera does not stop next to many sensors."""
+        total = sum(map(self._mean_demand, viewers)) or 1.0
+        return {
+            viewer: rate / 2 * (1 / len(viewers) + self._mean_demand(viewer) / total) for viewer in viewers
+        }
 
     def _can_catch_up(self, recorders: Sequence[Cursor], capacity: float) -> bool:
         if any(recorder.waited_bytes >= _THROTTLING_BYTES for recorder in recorders):
@@ -173,24 +184,17 @@ class Budget:
 
     def _plan_waiting(self, recorders: Sequence[Cursor], now: int) -> None:
         """Decide which recorders wait, and for how old a backlog."""
-        starved = {cursor for cursor in self._above_fair_share() if not cursor.is_viewer}
+        # Next to a smaller one, the link has room for a second copy of its topics.
+        large = {recorder for recorder in recorders if self._mean_demand(recorder) > self._available.mean / 2}
         # The other recorders run ahead, so they may need their own copies.
-        copies = sum(self._mean_demand(recorder) for recorder in recorders if recorder not in starved)
+        copies = sum(self._mean_demand(recorder) for recorder in recorders if recorder not in large)
         together = self._one_copy.mean + copies
         alone = self._demand_of(recorders)
         capacity = self._capacity.mean
         if together >= capacity:
             self.waiting = set()
             return
-        self.waiting = starved
+        self.waiting = large
         # Making up for one second of lag takes `demand / (capacity - demand)` seconds.
         cost_per_lag = together / (capacity - together) - alone / (capacity - alone)
         self.horizon = now - int(_MAX_COST / cost_per_lag) if cost_per_lag > 0 else 0
-
-    def _above_fair_share(self) -> list[Cursor]:
-        """Return the cursors that want more than their max-min fair share, which is what equal turns give them."""
-        unsatisfied = sorted(self._demands, key=self._mean_demand, reverse=True)
-        remaining = self._available.mean
-        while unsatisfied and self._mean_demand(unsatisfied[-1]) <= remaining / len(unsatisfied):
-            remaining -= self._mean_demand(unsatisfied.pop())
-        return unsatisfied

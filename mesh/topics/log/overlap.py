@@ -6,7 +6,7 @@ ever further behind. So there are two exceptions to equal turns, for which `budg
 
 1. A viewer *yields* its turns to the recorders once its own copies have used up its share.
 2. A recorder *waits* for a cursor that is just behind it, so that they share frames again. It does so only if the link
-   then carries everything, and if equal turns would not have kept it current.
+   then carries everything, and if it needs over half of the link, which equal turns would not give it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """A plain subscription stays current next to those with `latest` or `max_age`, if one copy fits the link."""
 
 import asyncio
+from itertools import cycle
 
 import pytest
 
@@ -8,6 +9,12 @@ from tests.simulation import simulated
 from tests.simulation.cameras import Listener, film_together, raise_alarms
 
 pytestmark = pytest.mark.integration
+
+
+async def repeat(node, topic, size, interval):
+    while True:
+        await node.publish(topic, bytes(size))
+        await asyncio.sleep(interval)
 
 
 async def start_late_station(world, rate, publish):
@@ -185,13 +192,7 @@ async def test_a_viewer_of_small_messages_yields_without_long_pauses(world):
     robot = await world.host("robot", lan).start_node()
     robot.host.interface.bandwidth = 1_000_000
     robot.run(film_together(robot.node, 1, 50_000, 0.066))
-
-    async def steer():
-        while True:
-            await robot.node.publish("drive", bytes(4000))
-            await asyncio.sleep(0.05)
-
-    robot.run(steer())
+    robot.run(repeat(robot.node, "drive", 4000, 0.05))
     await asyncio.sleep(3)
     station = await world.host("station", lan).start_node()
     recorder = await Listener.start(station, "")
@@ -215,8 +216,8 @@ async def test_many_light_viewers_do_not_leave_a_recorder_ever_further_behind(wo
     for camera in range(40):
         await Listener.start(station, f"cam/{camera}", exact=True, latest=True)
     recorder = await Listener.start(station, "cam/")
-    await asyncio.sleep(30)
-    assert recorder.delays[-1] < 8
+    await asyncio.sleep(70)
+    assert recorder.delays[-1] < 6
 
 
 @simulated
@@ -235,3 +236,43 @@ async def test_a_light_viewer_never_yields_to_its_recorder(world):
     assert recorder.delays[-1] > 1
     assert len(alarms.messages) == 80
     assert max(alarms.delays) < 0.2
+
+
+@pytest.mark.parametrize(("sensor_size", "all_fit"), [(700, True), (1500, False)])
+@simulated
+async def test_many_small_viewers_do_not_take_the_share_of_the_others(world, sensor_size, all_fit):
+    async def measure(node):
+        for sensor in cycle(range(50)):
+            await node.publish(f"sensor/{sensor}", bytes(sensor_size))
+            await asyncio.sleep(0.02)
+
+    robot, station = await start_late_station(
+        world, 400_000, lambda node: film_together(node, 1, 24_000, 0.1)
+    )
+    robot.run(measure(robot.node))
+    robot.run(repeat(robot.node, "drive", 400, 0.05))
+    recorder = await Listener.start(station, "")
+    for sensor in range(50):
+        await Listener.start(station, f"sensor/{sensor}", exact=True, latest=True)
+    camera = await Listener.start(station, "cam/", latest=True)
+    commands = await Listener.start(station, "drive", max_age=0.5)
+    await asyncio.sleep(5)
+    expired = commands.subscription.expired
+    await asyncio.sleep(10)
+    assert recorder.delays[-1] > 0.7
+    assert camera.longest_gap < (3 if all_fit else 9)
+    if all_fit:
+        assert commands.subscription.expired == expired
+
+
+@simulated
+async def test_a_recorder_of_less_than_half_of_the_link_never_waits_for_viewers(world):
+    robot, station = await start_late_station(world, 400_000, lambda node: repeat(node, "drive", 5000, 0.05))
+    recorder = await Listener.start(station, "drive")
+    for options in ({"max_age": 5}, {"latest": True}, {"max_age": 2}):
+        await Listener.start(station, "", **options)
+    await asyncio.sleep(10)
+    robot.run(repeat(robot.node, "map", 2_000_000, 20))
+    recorder.delays.clear()
+    await asyncio.sleep(35)
+    assert max(recorder.delays) < 0.5
