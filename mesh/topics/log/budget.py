@@ -27,6 +27,8 @@ _MAX_COST: Final = 30 * 10**9
 this many nanoseconds."""
 _THROTTLING_BYTES: Final = 8 << 20
 """A recorder with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
+_MIN_SHARE_IF_THROTTLED: Final = 1 / 4
+"""This then replaces `_MIN_SHARE`, because an upload would take whatever the viewers yield."""
 
 
 class _Rate:
@@ -128,7 +130,8 @@ class Budget:
         exempt = self._count_exempt(viewers, self._demand_of(recorders))
         heavy = viewers[exempt:]
         available = self._available.mean - sum(map(self._mean_demand, viewers[:exempt]))
-        minimum = _MIN_SHARE * available
+        is_throttled = any(recorder.waited_bytes >= _THROTTLING_BYTES for recorder in recorders)
+        minimum = available * (_MIN_SHARE_IF_THROTTLED if is_throttled else _MIN_SHARE)
         if not self._can_catch_up(recorders, available - minimum):
             self._shares = {}
             self._debts = {}
@@ -177,24 +180,25 @@ class Budget:
         }
 
     def _can_catch_up(self, recorders: Sequence[Cursor], capacity: float) -> bool:
-        if any(recorder.waited_bytes >= _THROTTLING_BYTES for recorder in recorders):
-            return False
         separately = sum(self._demands[recorder].low for recorder in recorders)
         return min(separately, self._one_copy.low) < capacity
 
     def _plan_waiting(self, recorders: Sequence[Cursor], now: int) -> None:
         """Decide which recorders wait, and for how old a backlog."""
+        available = self._available.mean
         # Next to a smaller one, the link has room for a second copy of its topics.
-        large = {recorder for recorder in recorders if self._mean_demand(recorder) > self._available.mean / 2}
-        # The other recorders run ahead, so they may need their own copies.
-        copies = sum(self._mean_demand(recorder) for recorder in recorders if recorder not in large)
-        together = self._one_copy.mean + copies
-        alone = self._demand_of(recorders)
-        capacity = self._capacity.mean
-        if together >= capacity:
+        large = {one for one in recorders if self._mean_demand(one) > self._capacity.mean / 2}
+        # The smaller ones run ahead, so they may need their own copies.
+        copies = sum(self._mean_demand(one) for one in recorders if one not in large)
+        # What the other cursors send may be further copies, so the widest demand is a lower bound too.
+        other_traffic = self._capacity.mean - available
+        widest = max(map(self._mean_demand, self._demands), default=0.0)
+        together = max(self._one_copy.mean - other_traffic, widest) + copies
+        if together >= available:
             self.waiting = set()
             return
         self.waiting = large
-        # Making up for one second of lag takes `demand / (capacity - demand)` seconds.
-        cost_per_lag = together / (capacity - together) - alone / (capacity - alone)
+        alone = min(self._demand_of(recorders), together)
+        # Making up for one second of lag takes `demand / (available - demand)` seconds.
+        cost_per_lag = together / (available - together) - alone / (available - alone)
         self.horizon = now - int(_MAX_COST / cost_per_lag) if cost_per_lag > 0 else 0

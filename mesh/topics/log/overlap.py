@@ -36,7 +36,7 @@ class Overlaps:
         self._ready = ready
         self._arrival_of = arrival_of
         self._partners: dict[Cursor, set[Cursor]] = {}
-        """For each cursor, the others that are known to want some of its topics. One of each pair is a viewer."""
+        """The known recorders of each viewer, and the viewers of each recorder."""
         self._recorders: list[Cursor] = []
         """The plain cursors among them."""
         self._budget: Budget | None = None
@@ -84,7 +84,7 @@ class Overlaps:
             budget.charge(sharing, size)
         if is_own_copy and self._may_search:
             self._may_search = False
-            self._find_partners(sharing[0])
+            self._find_recorders(sharing[0])
         if now >= budget.reviewed_at + REVIEW_INTERVAL:
             self._may_search = True
             self._review(budget, now)
@@ -102,8 +102,6 @@ class Overlaps:
         for partner in self._forget(cursor):
             others = self._partners[partner]
             others.remove(cursor)
-            if not cursor.is_viewer:
-                partner.has_recorder = not others.isdisjoint(self._recorders)
             if not others:
                 self._forget(partner)
 
@@ -142,16 +140,15 @@ class Overlaps:
         index = bisect_left(cursor.unsent, batch.until, key=attrgetter("until"))
         return index < len(cursor.unsent) and cursor.unsent[index] is batch
 
-    def _find_partners(self, viewer: Cursor) -> None:
-        """Pair a viewer with the cursors that also want a topic of the batch that it is sending."""
+    def _find_recorders(self, viewer: Cursor) -> None:
+        """Pair a viewer with the plain cursors that also want a topic of the batch that it is sending."""
         batch = viewer.unsent[0] if viewer.offset else viewer.sent[-1]
         for cursor in self._ready:
-            if cursor is viewer or not _wants_part_of(cursor, batch):
+            if cursor.is_viewer or not _wants_part_of(cursor, batch):
                 continue
-            if not cursor.is_viewer:
-                viewer.has_recorder = True
-                if cursor not in self._partners:
-                    self._recorders.append(cursor)
+            viewer.has_recorder = True
+            if cursor not in self._partners:
+                self._recorders.append(cursor)
             self._partners.setdefault(viewer, set()).add(cursor)
             self._partners.setdefault(cursor, set()).add(viewer)
 

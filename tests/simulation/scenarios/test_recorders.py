@@ -11,9 +11,9 @@ from tests.simulation.cameras import Listener, film_together, raise_alarms
 pytestmark = pytest.mark.integration
 
 
-async def repeat(node, topic, size, interval):
+async def repeat(node, topic, size, interval, **options):
     while True:
-        await node.publish(topic, bytes(size))
+        await node.publish(topic, bytes(size), **options)
         await asyncio.sleep(interval)
 
 
@@ -105,9 +105,10 @@ PATIENT = ("cam/", {"max_age": 30})
             30_000,
             30_000,
             ["cam/front"],
-            [PATIENT, ("cam/rear", {"latest": True}), ("cam/rear", {"max_age": 2})],
+            [PATIENT, ("cam/rear", {"latest": True})],
         ),
         (30_000, 30_000, ["cam/"], [PATIENT, LATEST, LATEST]),
+        (42_000, 20_000, ["cam/front"], [("cam/", {"max_age": 5}), ("cam/rear", {"latest": True})]),
         # Small messages of both topics form one batch, which the recorder cannot share.
         (15_000, 15_500, ["cam/rear"], [LATEST, *[("", {"max_age": age}) for age in (1, 2, 3, 4, 5)]]),
         # The link cannot carry what the viewer wants.
@@ -276,3 +277,35 @@ async def test_a_recorder_of_less_than_half_of_the_link_never_waits_for_viewers(
     recorder.delays.clear()
     await asyncio.sleep(35)
     assert max(recorder.delays) < 0.5
+
+
+@simulated
+async def test_viewers_of_a_topic_that_is_not_recorded_never_yield(world):
+    robot, station = await start_late_station(
+        world, 400_000, lambda node: repeat(node, "cam/0", 24_000, 0.085)
+    )
+    robot.run(repeat(robot.node, "drive", 2400, 0.05))
+    recorder = await Listener.start(station, "cam/")
+    await Listener.start(station, "", latest=True)
+    commands = await Listener.start(station, "drive", max_age=0.5)
+    await asyncio.sleep(3)
+    expired = commands.subscription.expired
+    await asyncio.sleep(8)
+    assert recorder.delays[-1] > 0.7
+    assert commands.subscription.expired == expired
+
+
+@pytest.mark.parametrize(("interval", "fits"), [(0.1, True), (0.01, False)])
+@simulated
+async def test_backpressure_stops_neither_a_recorder_nor_its_viewer(world, monkeypatch, interval, fits):
+    monkeypatch.setattr("covey.mesh.topics.log.budget._THROTTLING_BYTES", 100_000)
+    _, station = await start_late_station(
+        world, 400_000, lambda node: repeat(node, "cam/0", 24_000, interval, wait=True)
+    )
+    recorder = await Listener.start(station, "cam/")
+    viewer = await Listener.start(station, "cam/", latest=True)
+    await asyncio.sleep(40)
+    viewer.messages.clear()
+    await asyncio.sleep(10)
+    assert (recorder.delays[-1] < 0.3) == fits
+    assert viewer.size > 0.2 * 400_000 * 10
