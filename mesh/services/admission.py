@@ -7,6 +7,7 @@ caller to the same slot for a few round trips.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import takewhile
 from math import inf
@@ -48,12 +49,19 @@ class _Promise:
 
 
 class Admission:
-    """The reservations for one service, and the watch over its waiting calls."""
+    """The reservations for one service, and the watch over its waiting calls.
 
-    def __init__(self, service: str, runner: Runner, sender: Sender) -> None:
+    Args:
+        all_services: a live view of the node's admissions, including this one. A handler that blocks stalls them all.
+    """
+
+    def __init__(
+        self, service: str, runner: Runner, sender: Sender, all_services: Collection[Admission]
+    ) -> None:
         self._service = service
         self._runner = runner
         self._sender = sender
+        self._all_services = all_services
         self._loop = asyncio.get_running_loop()
         self._reservations: dict[tuple[int, int], _Reservation] = {}
         """By `UUID.int` and number, oldest first."""
@@ -68,7 +76,7 @@ class Admission:
         """The peers that have been told that the handler blocks."""
         self._failures = FailureBackoff()
         self._silent_until = -inf
-        """The loop time before which nothing is granted, because the handler is about to block."""
+        """The loop time before which nothing is granted, because a handler is about to block."""
         self._timer = EarliestTimer(self._review)
 
     def __len__(self) -> int:
@@ -155,8 +163,11 @@ class Admission:
         if not (takes_last_slot or is_known_to_block):
             return
         if self.blocks(uuid):
-            self._silent_until = self._loop.time() + _FIRST_STEP
-            self._warn_hopeful(but=self._wary.get(uuid.int))  # A wary caller knows what its own call does.
+            # A wary caller knows what its own call does.
+            self._prepare_for_stall(but=self._wary.get(uuid.int))
+            for other in self._all_services:
+                if other is not self:
+                    other._prepare_for_stall()
         elif takes_last_slot and self._depth(uuid) == runner.slots:
             self._warn_hopeful(but=uuid)  # That caller counts its own calls.
 
@@ -243,6 +254,10 @@ class Admission:
         # One that keeps failing has usually not got far enough to wait.
         return self._failures.length < MIN_STREAK and self._depth(uuid) == runner.slots
 
+    def _prepare_for_stall(self, but: UUID | None = None) -> None:
+        self._silent_until = self._loop.time() + _FIRST_STEP
+        self._warn_hopeful(but)
+
     def _warn_hopeful(self, but: UUID | None = None) -> None:
         others = [uuid for uuid in self._hopeful.values() if uuid != but]
         for uuid in others:
@@ -256,11 +271,15 @@ class Admission:
 
     def _report_vacancy(self, uuid: UUID) -> None:
         """Permit a caller's next call if no other wants the slot. Open providers would get them all otherwise."""
-        runner = self._runner
-        if runner.running or runner.waiting or self._reservations or self._promises:
+        may_stall = any(one._is_busy and one.blocks(uuid) for one in self._all_services)
+        if self._is_busy or may_stall:
             return
         self._hopeful[uuid.int] = uuid
         self._send(uuid, 0, 1)
+
+    @property
+    def _is_busy(self) -> bool:
+        return bool(self._runner.running or self._runner.waiting or self._reservations or self._promises)
 
     def _reassure_wary(self) -> None:
         """Let callers queue again if the handler has stopped blocking. They would lose against those that do."""
@@ -291,18 +310,18 @@ class Admission:
             reservation = next(iter(self._reservations.values()))
             uuid = reservation.uuid
             blocks = self.blocks(uuid)
+            grants_at = self._silent_until
             # A second call would wait behind a handler that blocks, however many slots there are. A provider that fails
-            # may only be free because it is broken. So both invite one call at a time, and pause before that.
+            # may only be free because it is broken. So both invite one call at a time, and the latter pauses first.
             if blocks or self._failures.is_active:
                 if self._promises:
                     return
-                grants_at = self._silent_until
                 if not blocks:
                     grants_at = self._failures.grants_at(reservation.made_at, reservation.message.timeout)
-                if self._loop.time() < grants_at:
-                    self._timer.set(grants_at)
-                    return
                 free = 1
+            if self._loop.time() < grants_at:
+                self._timer.set(grants_at)
+                return
             if blocks:
                 self._warn_hopeful(but=uuid)
             slots = min(reservation.message.slots, free)

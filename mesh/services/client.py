@@ -419,9 +419,13 @@ class Caller:
         self.sender.send(uuid, request, len(data), is_last=len(waiting) == 1)
 
     def use_vacancy(self, peer: Peer, service: str) -> None:
-        """Note that a provider gets a call. If its handler blocks, a second one would be stuck behind that."""
-        if self.providers.loads.get((peer.uuid.int, service)) is Load.VACANT:
-            self._set_load(peer, service, Load.BLOCKING)
+        """Note that a provider gets a call. If its handler blocks, one to any service would be stuck behind that."""
+        loads = self.providers.loads
+        if loads.get((peer.uuid.int, service)) not in (Load.VACANT, Load.BLOCKING):
+            return
+        for offered in self.providers.capacities.get(peer.uuid.int, (service,)):
+            if loads.get((peer.uuid.int, offered)) is Load.VACANT:
+                self._set_load(peer, offered, Load.BLOCKING)
 
     def is_calling(self, uuid: UUID) -> bool:
         """Whether a call to a peer is pending, or waits for one of its slots."""

@@ -372,7 +372,7 @@ class Provider:
     def _admission(self, serving: Serving) -> Admission:
         admission = self._admissions.get(serving)
         if admission is None:
-            admission = Admission(serving.name, serving._runner, self.sender)
+            admission = Admission(serving.name, serving._runner, self.sender, self._admissions.values())
             self._admissions[serving] = admission
         return admission
 

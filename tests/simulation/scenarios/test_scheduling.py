@@ -815,6 +815,27 @@ async def test_calls_pass_over_a_provider_whose_grant_has_crossed_a_long_call(wo
     await second
 
 
+@pytest.mark.parametrize("blocks", [False, True])
+@simulated
+async def test_calls_pass_over_a_provider_that_another_service_stalls(world, blocks):
+    async def render(call):
+        time.sleep(call.value)  # noqa: ASYNC251
+        await asyncio.sleep(0)
+
+    cluster, caller = await start(world, 3, 1, blocks=blocks)
+    stalled = cluster.workers[0]
+    await stalled.enter(stalled.call(stalled.node.serve, "render", render, limit=1))
+    await caller.run(caller.node.call("render", SOON))
+    rendering = caller.run(caller.node.call("render", LONG))
+    if not blocks:  # Only the provider knows that an open service is affected.
+        await asyncio.sleep(SOON)
+    for _ in range(6):
+        assert await asyncio.wait_for(cluster.ask(caller), SOON) != "worker0"
+    await rendering
+    await asyncio.sleep(2)
+    assert await shares_of_a_loop(cluster, caller, 60) == pytest.approx([20] * 3, abs=2)
+
+
 async def shares_of_a_loop(cluster, caller, calls):
     answers = Counter([await cluster.ask(caller) for _ in range(calls)])
     return [answers[worker.node.name] for worker in cluster.workers]
