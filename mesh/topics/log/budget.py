@@ -117,7 +117,7 @@ class Budget:
         """Update the rates, and decide who yields and who waits.
 
         Args:
-            followers: the cursors that share the frames of the last recorder, or that it waits for. They do not yield.
+            followers: the cursors that share the frames of the last recorder, or that it waits for. They need no share.
         """
         seconds = (now - self.reviewed_at) / 1e9
         self.reviewed_at = now
@@ -140,11 +140,21 @@ class Budget:
             return
         spare = available - self._demand_of({*recorders, *followers})
         self._shares = self._divide(max(spare / 2, minimum), heavy)
-        # An exempt viewer keeps its debt, or it could escape its share by being exempt now and then.
-        for viewer, share in self._shares.items():
-            self._debts[viewer] = max(0.0, self._debts.get(viewer, 0.0) - seconds * share)
-        self.yielding = {viewer for viewer in heavy if self._debts[viewer]}
+        self._repay(seconds)
         self._plan_waiting(recorders, now)
+
+    def _repay(self, seconds: float) -> None:
+        """Reduce the debts. They outlast a share, because a viewer of rare, large messages looks light between them."""
+        for viewer in self._shares:
+            self._debts.setdefault(viewer, 0.0)
+        for viewer, debt in self._debts.items():
+            rate = self._shares.get(viewer, self._light_rate)
+            self._debts[viewer] = max(0.0, debt - seconds * rate)
+        self.yielding = {viewer for viewer, debt in self._debts.items() if debt}
+
+    @property
+    def _light_rate(self) -> float:
+        return _LIGHT_SHARE * self._capacity.mean
 
     def _update_rates(self, overlapping: Collection[Cursor], seconds: float) -> None:
         self._one_copy.update(self._owner.appended_bytes, seconds)
@@ -166,7 +176,7 @@ class Budget:
 
     def _count_exempt(self, viewers: Sequence[Cursor], recorded: float) -> int:
         """Return how many of some viewers, which are sorted by demand, are too light to yield."""
-        limit = _LIGHT_SHARE * self._available.mean
+        limit = self._light_rate
         light = [demand for demand in map(self._mean_demand, viewers) if demand <= limit]
         if sum(light) <= _MAX_LIGHT_OF_SPARE * (self._available.mean - recorded):
             return len(light)

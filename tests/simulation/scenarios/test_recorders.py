@@ -239,6 +239,58 @@ async def test_a_light_viewer_never_yields_to_its_recorder(world):
     assert max(alarms.delays) < 0.2
 
 
+async def fall_behind(world, streams, viewed):
+    """Return a recorder of `robot/` and some viewers, after an outage. A stream is a topic, a size and an interval."""
+
+    async def publish(node):
+        await asyncio.gather(*(repeat(node, *stream) for stream in streams))
+
+    _, station = await start_late_station(world, 200_000, publish)
+    listeners = [await Listener.start(station, "robot/")]
+    listeners += [await Listener.start(station, pattern, **options) for pattern, options in viewed]
+    await asyncio.sleep(10)
+    station.host.unplug()
+    await asyncio.sleep(8)
+    station.host.plug()
+    return listeners
+
+
+@simulated
+async def test_a_recorder_catches_up_next_to_a_viewer_of_rare_large_messages(world):
+    streams = [("robot/cam", 9000, 0.1), ("robot/map", 500_000, 10)]
+    viewed = [("robot/cam", {"latest": True}), ("robot/map", {"latest": True})]
+    recorder, *_ = await fall_behind(world, streams, viewed)
+    await asyncio.sleep(150)
+    recorder.delays.clear()
+    await asyncio.sleep(10)
+    assert min(recorder.delays) < 1
+
+
+@pytest.mark.parametrize(
+    ("streams", "max_age"),
+    [
+        ([("robot/cam", 14_000, 0.1), ("robot/drive", 80_000, 10)], 3),
+        ([("robot/cam", 9000, 0.1), ("robot/drive", 450, 0.05), ("lidar", 6000, 0.1)], 0.6),
+    ],
+    ids=["in bursts", "next to other traffic"],
+)
+@simulated
+async def test_a_viewer_of_a_twentieth_of_the_link_counts_as_light(world, streams, max_age):
+    viewed = [
+        ("robot/cam", {"latest": True}),
+        ("lidar", {"latest": True}),
+        ("robot/drive", {"max_age": max_age}),
+    ]
+    recorder, *_, commands = await fall_behind(world, streams, viewed)
+    await asyncio.sleep(15)
+    lost = commands.accounted - len(commands.messages)
+    size = commands.size
+    await asyncio.sleep(30)
+    assert recorder.delays[-1] > 1
+    assert commands.accounted - len(commands.messages) == lost
+    assert commands.size - size >= 240_000
+
+
 @pytest.mark.parametrize(("sensor_size", "all_fit"), [(700, True), (1500, False)])
 @simulated
 async def test_many_small_viewers_do_not_take_the_share_of_the_others(world, sensor_size, all_fit):
