@@ -77,6 +77,8 @@ class Admission:
         self._failures = FailureBackoff()
         self._silent_until = -inf
         """The loop time before which nothing is granted, because a handler is about to block."""
+        self._blockers: set[Admission] = set()
+        """The other services of this node that may still be blocking its event loop."""
         self._timer = EarliestTimer(self._review)
 
     def __len__(self) -> int:
@@ -167,6 +169,7 @@ class Admission:
             self._prepare_for_stall(but=self._wary.get(uuid.int))
             for other in self._all_services:
                 if other is not self:
+                    other._blockers.add(self)
                     other._prepare_for_stall()
         elif takes_last_slot and self._depth(uuid) == runner.slots:
             self._warn_hopeful(but=uuid)  # That caller counts its own calls.
@@ -183,6 +186,8 @@ class Admission:
         if not request.is_tracked:
             capacity = max(capacity, min(depth, runner.slots + MAX_PREFETCH, MAX_CAPACITY))
         is_full = len(runner.running) + len(runner.waiting) >= depth
+        if self._blockers and self._is_stalled():
+            is_full = True
 
         self._failures.note_success(duration)
         if self._wary and not must_ask:
@@ -258,6 +263,15 @@ class Admission:
         self._silent_until = self._loop.time() + _FIRST_STEP
         self._warn_hopeful(but)
 
+    def _is_stalled(self) -> bool:
+        """Whether another service is about to block again. One that ever waits could instead be idle for hours."""
+        self._blockers = {one for one in self._blockers if one._has_calls and not one._runner.has_waited}
+        return bool(self._blockers)
+
+    @property
+    def _has_calls(self) -> bool:
+        return bool(self._runner.running or self._runner.waiting)
+
     def _warn_hopeful(self, but: UUID | None = None) -> None:
         others = [uuid for uuid in self._hopeful.values() if uuid != but]
         for uuid in others:
@@ -271,15 +285,10 @@ class Admission:
 
     def _report_vacancy(self, uuid: UUID) -> None:
         """Permit a caller's next call if no other wants the slot. Open providers would get them all otherwise."""
-        may_stall = any(one._is_busy and one.blocks(uuid) for one in self._all_services)
-        if self._is_busy or may_stall:
+        if self._has_calls or self._reservations or self._promises or self._is_stalled():
             return
         self._hopeful[uuid.int] = uuid
         self._send(uuid, 0, 1)
-
-    @property
-    def _is_busy(self) -> bool:
-        return bool(self._runner.running or self._runner.waiting or self._reservations or self._promises)
 
     def _reassure_wary(self) -> None:
         """Let callers queue again if the handler has stopped blocking. They would lose against those that do."""
@@ -319,6 +328,9 @@ class Admission:
                 if not blocks:
                     grants_at = self._failures.grants_at(reservation.made_at, reservation.message.timeout)
                 free = 1
+            # The callers of a handler that blocks cannot do without grants, so another service must not withhold them.
+            if not blocks and self._is_stalled():
+                grants_at = self._loop.time() + timeouts.SLOT.seconds
             if self._loop.time() < grants_at:
                 self._timer.set(grants_at)
                 return

@@ -836,6 +836,31 @@ async def test_calls_pass_over_a_provider_that_another_service_stalls(world, blo
     assert await shares_of_a_loop(cluster, caller, 60) == pytest.approx([20] * 3, abs=2)
 
 
+@pytest.mark.parametrize("is_read", [True, False])
+@simulated
+async def test_a_stream_that_blocks_keeps_other_calls_away_only_while_it_runs(world, is_read):
+    def render(call):
+        while True:
+            time.sleep(0.3)
+            yield bytes(call.value)
+
+    async def read():
+        async with caller.node.stream("render", 10 if is_read else 4_000_000) as frames:
+            async for _ in frames:
+                await asyncio.sleep(0 if is_read else 60)
+
+    cluster, caller = await start(world, 2, 1)
+    renderer = cluster.workers[0]
+    await renderer.enter(renderer.call(renderer.node.serve, "render", render, drain=0))
+    caller.run(read())
+    await asyncio.sleep(5)
+    names = set()
+    for _ in range(60):
+        names.add(await asyncio.wait_for(cluster.ask(caller), SOON))
+        await asyncio.sleep(0.05)
+    assert ("worker0" in names) != is_read
+
+
 async def shares_of_a_loop(cluster, caller, calls):
     answers = Counter([await cluster.ask(caller) for _ in range(calls)])
     return [answers[worker.node.name] for worker in cluster.workers]
