@@ -65,13 +65,11 @@ class Budget:
     """The rates of one connection since batches began to wait. Only then does its traffic show its capacity.
 
     Attributes:
-        yielding: the viewers that have used up their share.
         waiting: the recorders that wait for the cursors just behind them.
         horizon: the oldest position for which they wait. A cursor that still loses ground soon falls behind it.
     """
 
     def __init__(self, owner: CursorOwner, now: int) -> None:
-        self.yielding: set[Cursor] = set()
         self.waiting: set[Cursor] = set()
         self.horizon = now
         self.reviewed_at = now
@@ -90,6 +88,8 @@ class Budget:
         """The bytes per second that each viewer may send on its own while a recorder has batches, if it is limited."""
         self._debts: dict[Cursor, float] = {}
         """The bytes that each has sent in that way, less its share up to the last review."""
+        self._indebted: set[Cursor] = set()
+        """The viewers that have used up their share."""
 
     def count(self, sharing: Sequence[Cursor], size: int) -> None:
         """Record a piece that was sent for these cursors."""
@@ -103,14 +103,24 @@ class Budget:
             self._debts[viewer] += size / len(viewers)
             # Until the next review, a viewer could send so many small messages that it would then pause for long.
             if self._debts[viewer] > self._shares[viewer] * REVIEW_INTERVAL / 1e9:
-                self.yielding.add(viewer)
+                self._indebted.add(viewer)
+
+    def must_yield(self, cursor: Cursor) -> bool:
+        """Return whether a ready cursor is a viewer that must leave its turn to the recorders.
+
+        A viewer of rare, large messages looks light between them, and each of them looks like an overload. So a debt
+        outlasts a share. It then delays only a batch that would make the viewer heavy, as small ones may be urgent.
+        """
+        if cursor not in self._indebted:
+            return False
+        return cursor in self._shares or len(cursor.unsent[0].content) > self._light_rate * _MEMORY
 
     def remove(self, cursor: Cursor) -> None:
         """Forget a cursor that no longer overlaps."""
         self._demands.pop(cursor, None)
         self._shares.pop(cursor, None)
         self._debts.pop(cursor, None)
-        self.yielding.discard(cursor)
+        self._indebted.discard(cursor)
         self.waiting.discard(cursor)
 
     def review(self, overlapping: Collection[Cursor], followers: Collection[Cursor], now: int) -> None:
@@ -134,23 +144,26 @@ class Budget:
         minimum = available * (_MIN_SHARE_IF_THROTTLED if is_throttled else _MIN_SHARE)
         if not self._can_catch_up(recorders, available - minimum):
             self._shares = {}
-            self._debts = {}
-            self.yielding = set()
+            self._repay(seconds)
             self.waiting = set()
             return
-        spare = available - self._demand_of({*recorders, *followers})
+        # A recorder that is ahead of the followers needs its own copy of their topics.
+        ahead = [recorder for recorder in recorders if recorder not in followers]
+        spare = available - self._demand_of(followers) - self._demand_of(ahead)
         self._shares = self._divide(max(spare / 2, minimum), heavy)
         self._repay(seconds)
         self._plan_waiting(recorders, now)
 
     def _repay(self, seconds: float) -> None:
-        """Reduce the debts. They outlast a share, because a viewer of rare, large messages looks light between them."""
+        """Reduce each debt by its viewer's share. The viewers that have none divide the light rate."""
         for viewer in self._shares:
             self._debts.setdefault(viewer, 0.0)
+        without_share = self._indebted - self._shares.keys()
+        default_rate = self._light_rate / max(1, len(without_share))
         for viewer, debt in self._debts.items():
-            rate = self._shares.get(viewer, self._light_rate)
+            rate = self._shares.get(viewer, default_rate)
             self._debts[viewer] = max(0.0, debt - seconds * rate)
-        self.yielding = {viewer for viewer, debt in self._debts.items() if debt}
+        self._indebted = {viewer for viewer, debt in self._debts.items() if debt}
 
     @property
     def _light_rate(self) -> float:

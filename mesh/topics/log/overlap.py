@@ -48,7 +48,7 @@ class Overlaps:
         budget = self._budget
         if budget is None or cursor.is_midway():
             return cursor
-        if cursor not in budget.yielding and cursor not in budget.waiting:
+        if not (budget.must_yield(cursor) or cursor in budget.waiting):
             return cursor
         last = self._last_recorder()
         if last is None:
@@ -66,7 +66,7 @@ class Overlaps:
             return False
         batch = viewer.unsent[0]
         is_in_step = any(one.unsent[0] is batch and not one.offset for one in self._ready_recorders())
-        is_yielding = self._budget is not None and viewer in self._budget.yielding
+        is_yielding = self._budget is not None and self._budget.must_yield(viewer)
         return is_in_step and (is_yielding or viewer.has_one_message_per_topic())
 
     def note_piece(self, sharing: Sequence[Cursor], size: int, now: int) -> None:

@@ -109,6 +109,7 @@ PATIENT = ("cam/", {"max_age": 30})
         ),
         (30_000, 30_000, ["cam/"], [PATIENT, LATEST, LATEST]),
         (42_000, 20_000, ["cam/front"], [("cam/", {"max_age": 5}), ("cam/rear", {"latest": True})]),
+        (42_000, 9000, ["cam/front", "cam/rear"], [PATIENT, ("cam/front", {"latest": True})]),
         # Small messages of both topics form one batch, which the recorder cannot share.
         (15_000, 15_500, ["cam/rear"], [LATEST, *[("", {"max_age": age}) for age in (1, 2, 3, 4, 5)]]),
         # The link cannot carry what the viewer wants.
@@ -264,6 +265,18 @@ async def test_a_recorder_catches_up_next_to_a_viewer_of_rare_large_messages(wor
     recorder.delays.clear()
     await asyncio.sleep(10)
     assert min(recorder.delays) < 1
+
+
+@simulated
+async def test_a_large_message_does_not_silence_the_small_ones_of_a_light_viewer(world):
+    streams = [("robot/cam", 26_000, 0.2), ("robot/plan/pose", 50, 0.1), ("robot/plan/path", 300_000, 40)]
+    viewed = [("robot/cam", {"latest": True}), ("robot/plan/", {"latest": True})]
+    recorder, _, plan = await fall_behind(world, streams, viewed)
+    await asyncio.sleep(15)
+    plan.arrivals.clear()
+    await asyncio.sleep(30)
+    assert recorder.delays[-1] > 1
+    assert plan.longest_gap < 6
 
 
 @pytest.mark.parametrize(
