@@ -14,7 +14,10 @@ _PATIENCE: Final = 10**9
 """Turns stay equal until batches have waited this many nanoseconds without a break, because a link that is idle now and
 then carries all copies."""
 _MEMORY: Final = 4.0
-"""The time constant of the rates, in seconds. With less, a few large messages would look like an overload."""
+"""The time constant of the rates, in seconds."""
+_LOAD_MEMORY: Final = 30.0
+"""The same for what recorders need. With less, a large message would look like an overload, and the time until the next
+like spare capacity."""
 _LIGHT_SHARE: Final = 1 / 16
 """A viewer that wants at most this fraction of the capacity is *light*. It may be urgent, so it does not yield."""
 _MAX_LIGHT_OF_SPARE: Final = 3 / 4
@@ -46,9 +49,9 @@ class _Rate:
         self._span = 0.0
         """The seconds that the average covers."""
 
-    def update(self, total: int, seconds: float) -> None:
-        """Add the counter's value, some seconds after the previous one."""
-        self._span = max(seconds, min(self._span + seconds, _MEMORY))
+    def update(self, total: int, seconds: float, memory: float = _MEMORY) -> None:
+        """Add the counter's value, some seconds after the previous one. `memory` is the time constant."""
+        self._span = max(seconds, min(self._span + seconds, memory))
         decay = 1 - seconds / self._span
         increase = (total - self._total) / self._span
         self._total = total
@@ -108,8 +111,8 @@ class Budget:
     def must_yield(self, cursor: Cursor) -> bool:
         """Return whether a ready cursor is a viewer that must leave its turn to the recorders.
 
-        A viewer of rare, large messages looks light between them, and each of them looks like an overload. So a debt
-        outlasts a share. It then delays only a batch that would make the viewer heavy, as small ones may be urgent.
+        A viewer of rare, large messages looks light between them, so a debt outlasts a share. It then delays only a
+        batch that would make the viewer heavy, because small ones may be urgent.
         """
         if cursor not in self._indebted:
             return False
@@ -170,13 +173,17 @@ class Budget:
         return _LIGHT_SHARE * self._capacity.mean
 
     def _update_rates(self, overlapping: Collection[Cursor], seconds: float) -> None:
-        self._one_copy.update(self._owner.appended_bytes, seconds)
+        # An upload takes whatever the viewers yield, so a long average would only hide that it fills the link.
+        may_be_upload = any(cursor.waited_bytes for cursor in overlapping if not cursor.is_viewer)
+        load_memory = _MEMORY if may_be_upload else _LOAD_MEMORY
+        self._one_copy.update(self._owner.appended_bytes, seconds, load_memory)
         self._capacity.update(self._sent_bytes, seconds)
         if self._demands:
             self._available.update(self._overlapping_bytes, seconds)
         for cursor in overlapping:
             if cursor in self._demands:
-                self._demands[cursor].update(cursor.appended_bytes, seconds)
+                memory = _MEMORY if cursor.is_viewer else load_memory
+                self._demands[cursor].update(cursor.appended_bytes, seconds, memory)
             else:
                 self._demands[cursor] = _Rate(cursor.appended_bytes)
 

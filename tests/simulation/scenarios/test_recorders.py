@@ -256,15 +256,23 @@ async def fall_behind(world, streams, viewed):
     return listeners
 
 
+@pytest.mark.parametrize(
+    ("streams", "patterns"),
+    [
+        ([("robot/cam", 9000, 0.1), ("robot/map", 500_000, 10)], ["robot/cam", "robot/map"]),
+        (
+            [("robot/cam", 16_000, 0.2), *[(f"robot/map{floor}", 480_000, 30) for floor in range(4)]],
+            ["robot/"],
+        ),
+    ],
+)
 @simulated
-async def test_a_recorder_catches_up_next_to_a_viewer_of_rare_large_messages(world):
-    streams = [("robot/cam", 9000, 0.1), ("robot/map", 500_000, 10)]
-    viewed = [("robot/cam", {"latest": True}), ("robot/map", {"latest": True})]
-    recorder, *_ = await fall_behind(world, streams, viewed)
+async def test_a_recorder_catches_up_next_to_a_viewer_of_rare_large_messages(world, streams, patterns):
+    recorder, *_ = await fall_behind(world, streams, [(pattern, {"latest": True}) for pattern in patterns])
     await asyncio.sleep(150)
     recorder.delays.clear()
-    await asyncio.sleep(10)
-    assert min(recorder.delays) < 1
+    await asyncio.sleep(30)
+    assert min(recorder.delays) < 3
 
 
 @simulated
@@ -358,6 +366,27 @@ async def test_viewers_of_a_topic_that_is_not_recorded_never_yield(world):
     await asyncio.sleep(8)
     assert recorder.delays[-1] > 0.7
     assert commands.subscription.expired == expired
+
+
+@simulated
+async def test_a_viewer_keeps_most_messages_next_to_an_upload_in_parts(world):
+    async def upload(node):
+        while True:
+            for _ in range(40):
+                await node.publish("robot/log", bytes(50_000), wait=True)
+            await node.flush(timeout=100)
+
+    robot, station = await start_late_station(
+        world, 200_000, lambda node: repeat(node, "robot/cam", 4000, 0.1)
+    )
+    await Listener.start(station, "robot/")
+    viewer = await Listener.start(station, "robot/cam", max_age=0.5)
+    await asyncio.sleep(10)
+    robot.run(upload(robot.node))
+    await asyncio.sleep(20)
+    viewer.messages.clear()
+    await asyncio.sleep(40)
+    assert len(viewer.messages) > 200
 
 
 @pytest.mark.parametrize(("interval", "fits"), [(0.1, True), (0.01, False)])
