@@ -285,7 +285,8 @@ class Admission:
 
     def _report_vacancy(self, uuid: UUID) -> None:
         """Permit a caller's next call if no other wants the slot. Open providers would get them all otherwise."""
-        if self._has_calls or self._reservations or self._promises or self._is_stalled():
+        is_wanted = self._has_calls or self._reservations or self._promises
+        if is_wanted or self._is_stalled():
             return
         self._hopeful[uuid.int] = uuid
         self._send(uuid, 0, 1)
