@@ -89,6 +89,8 @@ class Admission:
         """Drop all reservations. Callers learn of that from the offers."""
         self._timer.cancel()
         self._runner.on_vacancy = None
+        for other in self._all_services:
+            other._blockers.discard(self)
 
     def involves(self, uuid: UUID) -> bool:
         """Whether a peer has calls that wait for this service."""
@@ -329,8 +331,9 @@ class Admission:
                 if not blocks:
                     grants_at = self._failures.grants_at(reservation.made_at, reservation.message.timeout)
                 free = 1
-            # The callers of a handler that blocks cannot do without grants, so another service must not withhold them.
-            if not blocks and self._is_stalled():
+            # Callers of e159cee4 send no call without a grant, and their reservations are always overdue.
+            needs_grant = blocks or reservation.message.is_overdue
+            if not needs_grant and self._is_stalled():
                 grants_at = self._loop.time() + timeouts.SLOT.seconds
             if self._loop.time() < grants_at:
                 self._timer.set(grants_at)

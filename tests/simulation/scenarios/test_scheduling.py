@@ -861,6 +861,45 @@ async def test_a_stream_that_blocks_keeps_other_calls_away_only_while_it_runs(wo
     assert ("worker0" in names) != is_read
 
 
+@simulated
+async def test_a_service_that_always_computes_does_not_withhold_overdue_grants(world, monkeypatch):
+    async def crunch(call):
+        while True:
+            time.sleep(0.001)  # noqa: ASYNC251
+            await asyncio.sleep(0)
+
+    cluster, caller = await start(world, 1, 1)
+    (worker,) = cluster.workers
+    await cluster.occupy(caller, worker, SOON)  # This shows that its own handler waits.
+    await worker.enter(worker.call(worker.node.serve, "crunch", crunch, limit=1, drain=0))
+    await caller.run(caller.node.wait_for_service("crunch"))
+    crunching = caller.run(caller.node.call("crunch"))
+    await asyncio.sleep(SOON)
+    granted = []
+    intercept(monkeypatch, Grant, granted.append)
+    # A caller of e159cee4 omits `is_overdue`, and sends no call before the grant.
+    provider = worker.node._runtime._dispatcher.provider
+    worker.call(provider.handle_reserve, worker.node.peers()[0], Reserve(1, "work", 1, waited=0, timeout=10))
+    await asyncio.sleep(SOON)
+    assert granted == [caller.node.uuid]
+    assert not crunching.done()
+    crunching.cancel()
+
+
+@simulated
+async def test_an_idle_service_does_not_keep_the_handler_of_a_withdrawn_one(world):
+    async def serve_one_call():
+        async with worker.node.serve("predict", lambda call: 1):
+            await caller.run(caller.node.call("predict"))
+
+    cluster, caller = await start(world, 1, 1)
+    (worker,) = cluster.workers
+    await worker.run(serve_one_call())
+    await asyncio.sleep(1)
+    (admission,) = worker.node._runtime._dispatcher.provider._admissions.values()
+    assert not admission._blockers
+
+
 async def shares_of_a_loop(cluster, caller, calls):
     answers = Counter([await cluster.ask(caller) for _ in range(calls)])
     return [answers[worker.node.name] for worker in cluster.workers]
