@@ -15,6 +15,19 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 
+def memory_of(data: Any) -> memoryview:
+    """Return a view whose bytes are in the order in which `data` stores them, which is what libzmq sends."""
+    try:
+        view = memoryview(data)
+    except ValueError:
+        if not hasattr(data, "dtype"):
+            raise
+        # The buffer protocol has no format for some of NumPy's types, such as `datetime64`.
+        return memoryview(data.tobytes("A"))
+    is_in_fortran_order = view.f_contiguous and not view.c_contiguous
+    return memoryview(view.tobytes("F")) if is_in_fortran_order else view
+
+
 class _ContentRef:
     """Referenced by all users of a frame's content; sets its event when the last reference is gone."""
 
@@ -52,7 +65,7 @@ class Frame(bytearray):
     ) -> None:
         if isinstance(data, str):
             raise TypeError("Str objects not allowed. Only: bytes, buffer interfaces.")
-        view = memoryview(b"" if data is None else data)
+        view = memory_of(b"" if data is None else data)
         if not view.contiguous:
             raise BufferError("a message must be contiguous memory")
         super().__init__(view)

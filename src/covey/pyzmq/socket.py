@@ -11,7 +11,7 @@ from zmq.error import ZMQError
 
 from .core import Core
 from .errors import translated
-from .frame import Frame
+from .frame import Frame, memory_of
 from .integers import as_c_int
 from .library import IPC_PATH_MAX_LEN
 from .monitor import Monitor
@@ -147,7 +147,7 @@ class Socket:
             data = data.bytes
         elif not copy:
             tracker = zmq._FINISHED_TRACKER
-        frame = data if type(data) is bytes else bytes(memoryview(data))
+        frame = data if type(data) is bytes else bytes(memory_of(data))
         with translated:
             core.send_frame(frame, flags)
             if track and tracker is zmq._FINISHED_TRACKER and len(frame) >= self.copy_threshold:
