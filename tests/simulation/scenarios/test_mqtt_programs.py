@@ -103,3 +103,23 @@ async def test_a_stalled_program_delays_retained_messages_only_briefly_and_they_
     await clients.run(writer.publish("lamp", b"live"))
     await asyncio.sleep(1)
     assert reader.payloads == [b"retained", b"live"]
+
+
+@pytest.mark.parametrize("error", [3600, -3600])
+@simulated
+async def test_a_new_brokers_clients_get_exactly_the_later_messages_although_its_clock_is_set(world, error):
+    lan = world.link()
+    program, clients = await world.host("program", lan).start_node(), world.host("clients", lan).process()
+    await asyncio.sleep(3)
+    await program.run(program.node.publish("lamp", "early"))
+    broker = await start_broker(world, lan, "broker")
+    broker.host.clock_offset = error
+    lamp = await clients.run(Device.connect(broker, "lamp"))
+    await clients.run(lamp.subscribe("lamp"))
+    await asyncio.sleep(3)
+    await program.run(program.node.publish("lamp", "before"))
+    await asyncio.sleep(1)
+    broker.host.clock_offset = 0
+    await program.run(program.node.publish("lamp", "after"))
+    await asyncio.sleep(1)
+    assert lamp.payloads == [b"before", b"after"]

@@ -31,6 +31,7 @@ from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.json_values import to_payload
 from covey.security.trust.patterns import EVERYTHING
+from covey.system.clock import ClockSteps
 from covey.timers import wait_event
 from covey.unexpected import contained, note
 
@@ -139,6 +140,14 @@ class _Cover:
         self.spans: BoundedTable[UUID, range] = BoundedTable(_MAX_PUBLISHERS)
         self.closed_at = math.inf
         self.retirement: asyncio.Task[None] | None = None
+        self._clock_steps = ClockSteps()
+
+    def earliest_date(self) -> float:
+        """Return the Unix time, by the present clock, before which messages are too old for clients."""
+        # A new node also gets messages from shortly before it subscribed, which MQTT clients must not see.
+        if self.subscription is None or not self.subscription.lookback:
+            return -math.inf
+        return self.subscription.began + self._clock_steps.total() / 1e9
 
 
 class Ingress:
@@ -373,8 +382,7 @@ class Ingress:
                     self._accounts.drop(lost - cover.lost, "they were lost in transit from another member")
                     cover.lost = lost
                 kept += self._current_among(messages, subscription)
-                # A new node also gets messages from shortly before it subscribed, which MQTT clients must not see.
-                began = subscription.began if subscription.lookback else -math.inf
+                began = cover.earliest_date()
                 messages = [message for message in messages if not message.kept and message.sent >= began]
                 self._advance(cover, messages)
                 may_have_copies = len(self._open) > 1 or self._closed
