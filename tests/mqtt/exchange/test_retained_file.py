@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import subprocess
+import sys
 import threading
 import time
 from contextlib import closing
@@ -52,6 +54,9 @@ async def test_a_file_serves_one_broker_and_nothing_else(serve, tmp_path):
     await serve(store=store)
     with pytest.raises(ResourceError, match="another broker uses it"):
         await serve("other", store=store)
+    opening = f"import sqlite3; sqlite3.connect({store!r}, timeout=0).execute('SELECT * FROM retained')"
+    elsewhere = await asyncio.to_thread(subprocess.run, [sys.executable, "-c", opening], capture_output=True)
+    assert b"database is locked" in elsewhere.stderr
     other = str(tmp_path / "other.db")
     with sqlite3.connect(other) as database:
         database.execute("CREATE TABLE mine (x)")
@@ -133,6 +138,42 @@ async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_pa
     await file.close()
     file = RetainedFile(path, RetainedMessages())
     assert {batch.topic: batch.payloads[0] for batch, *_ in await file.open()} == {"a": b"new", "b": b"old"}
+    await file.close()
+
+
+async def test_a_change_that_is_awaited_is_written_at_once_and_durably(tmp_path, monkeypatch):
+    monkeypatch.setattr(retained_file, "_PAUSE", 3600)
+    retained = RetainedMessages()
+    file, may_end, written = RetainedFile(str(tmp_path / "retained.db"), retained), threading.Event(), []
+    await file.open()
+    store = file._store
+
+    def slow_store(rows):
+        may_end.wait()
+        store(rows)
+        written.extend(row.payload for row in rows)
+
+    async def confirm():
+        await file.wait_written("a")
+        return written[:]
+
+    file._store = slow_store
+    writing = asyncio.create_task(file.run())
+    retained.put(Batch("a", [b"old"]), time.time(), UUID(int=1))
+    before = asyncio.create_task(confirm())
+    await until(lambda: not retained.changed)
+    during = asyncio.create_task(confirm())
+    await file.wait_written("other")
+    await asyncio.sleep(0)
+    retained.put(Batch("a", [b"new"]), time.time(), UUID(int=1))
+    after = asyncio.create_task(confirm())
+    await asyncio.sleep(0)
+    may_end.set()
+    assert (await before)[:1] == (await during)[:1] == [b"old"]
+    assert await after == [b"old", b"new"]
+    settings = [file._database.execute(f"PRAGMA {name}").fetchone() for name in ("synchronous", "fullfsync")]
+    assert settings == [(2,), (1,)]
+    await stop_task(writing)
     await file.close()
 
 

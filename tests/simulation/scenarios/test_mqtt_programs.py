@@ -10,6 +10,9 @@ from covey.mesh.services.messages import MAX_SERVICES
 from tests.simulation import simulated
 from tests.simulation.mqtt.site import Device, start_broker
 
+from .test_holders import Museum
+from .test_state import TOPIC
+
 
 async def start(world):
     """Return a broker, a program, and a process for clients."""
@@ -123,3 +126,16 @@ async def test_a_new_brokers_clients_get_exactly_the_later_messages_although_its
     await program.run(program.node.publish("lamp", "after"))
     await asyncio.sleep(1)
     assert lamp.payloads == [b"before", b"after"]
+
+
+@simulated
+async def test_a_broker_confirms_deletions_without_waiting_for_its_periodic_write(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    broker, panel = await museum.broker(), await museum.node("panel")
+    await museum.device(broker, b"open")
+    await panel.run(panel.node.clear("house/first"))
+    began = world.now
+    for topic in [*(f"house/{number}" for number in range(20)), TOPIC]:
+        assert await panel.run(panel.node.clear(topic)) == ["broker"]
+    assert world.now < began + 1
+    assert await museum.retained(await museum.restart("broker")) == []

@@ -14,6 +14,7 @@ from covey.errors import ResourceError
 from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.system.file_thread import FileThread
+from covey.timers import wait_event
 
 from ..protocol.messages import Batch
 from .retained import TOMBSTONE_LIFETIME, Dating, RestoredMessage, RetainedMessages
@@ -69,6 +70,16 @@ class _Row(NamedTuple):
         return RestoredMessage(batch, self.at, dating, presumed_dead)
 
 
+class _Write:
+    """One transaction, which may not have begun yet."""
+
+    def __init__(self) -> None:
+        self.topics: set[str] = set()
+        self.has_ended = asyncio.Event()
+        self.failure = ""
+        """Why it has failed; empty if it has not."""
+
+
 class RetainedFile:
     """Writes changes to retained messages in the background.
 
@@ -82,8 +93,11 @@ class RetainedFile:
         self._retained = retained
         self._database: sqlite3.Connection
         self._thread: FileThread
-        self._failure = ""
-        """Why the last write failed; empty if it succeeded."""
+        self._last_write = _Write()
+        """The one that has begun last."""
+        self._next_write = _Write()
+        self._is_awaited = asyncio.Event()
+        """Set when somebody waits for the next write."""
         self._writing: asyncio.Task[None] | None = None
 
     async def open(self) -> list[RestoredMessage]:
@@ -104,9 +118,11 @@ class RetainedFile:
         return [row.restored() for row in rows]
 
     def _open(self, cleanup: ExitStack) -> list[_Row]:
+        # Closing a descriptor would release the lock of another broker in this process.
+        is_usable = os.path.isfile(self._path) and os.access(self._path, os.R_OK | os.W_OK)
         try:
-            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)  # SQLite keeps this mode
-            os.close(descriptor)
+            if not is_usable:
+                os.close(os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600))  # SQLite keeps this mode.
         except OSError as error:
             raise ResourceError.of(self._path, error) from error
         try:
@@ -124,6 +140,9 @@ class RetainedFile:
         # The lock is then held until the file is closed, which keeps a second broker from using it.
         execute("PRAGMA locking_mode = EXCLUSIVE")
         execute("PRAGMA journal_mode = WAL")
+        # The broker confirms deletions as stored, so they must survive a power failure. macOS needs both settings.
+        execute("PRAGMA synchronous = FULL")
+        execute("PRAGMA fullfsync = 1")
         execute("BEGIN IMMEDIATE")
         (application,) = execute("PRAGMA application_id").fetchone()
         is_new = False
@@ -152,31 +171,31 @@ class RetainedFile:
         return rows
 
     async def run(self) -> None:
-        """Write changes periodically, until cancelled."""
+        """Write changes periodically, or at once if they are awaited, until cancelled."""
         while True:
-            await asyncio.sleep(_PAUSE)
+            await wait_event(self._is_awaited, _PAUSE)
+            self._is_awaited.clear()
             if self._retained.changed:
                 # The thread cannot be cancelled, so `close` must be able to wait for it.
                 self._writing = asyncio.create_task(self._write(), name="write of retained MQTT messages")
                 await asyncio.shield(self._writing)
 
     async def wait_written(self, topic: str) -> None:
-        """Wait until `run` has written the latest change of a topic.
+        """Have `run` write the latest change of a topic at once, and wait until it has.
 
         Raises:
             ResourceError: it has tried, and failed.
         """
-        earlier = self._writing  # That write may have begun before the change.
-        while True:
-            writing = self._writing
-            if writing is not None and not writing.done():
-                await asyncio.wait([writing])
-                continue  # The next write may have begun, and `changed` lacks what it has taken.
-            if topic not in (self._retained.changed or ()):
-                return
-            if self._failure and writing is not earlier:
-                raise ResourceError(self._path, self._failure)
-            await asyncio.sleep(_PAUSE)
+        if topic in (self._retained.changed or ()):
+            write = self._next_write
+            self._is_awaited.set()
+        elif topic in self._last_write.topics:
+            write = self._last_write
+        else:
+            return
+        await write.has_ended.wait()
+        if write.failure:
+            raise ResourceError(self._path, write.failure)
 
     async def close(self) -> None:
         """Write the last changes. `run` must have ended.
@@ -192,26 +211,30 @@ class RetainedFile:
             await self._write()
         finally:
             await self._thread.close()
-        if self._failure:
+        if failure := self._last_write.failure:
             count = len(self._retained.changed or ())
             noun = "retained messages" if count > 1 else "retained message"
-            raise ResourceError(self._path, f"{count} {noun} could not be stored: {self._failure}")
+            raise ResourceError(self._path, f"{count} {noun} could not be stored: {failure}")
 
     async def _write(self) -> None:
         changed = self._retained.changed
         if not changed:
             return
         self._retained.changed = set()
+        previous = self._last_write
+        write = self._next_write
+        write.topics = changed
+        self._last_write = write
+        self._next_write = _Write()
         rows = [self._row(topic) for topic in changed]
         try:
             await self._thread.run(self._store, rows)
         except sqlite3.Error as error:
             self._retained.changed |= changed  # The next write tries them again.
-            if not self._failure:
+            if not previous.failure:
                 _log.warning("%s: retained messages cannot be stored: %s", self._path, error)
-            self._failure = str(error)
-        else:
-            self._failure = ""
+            write.failure = str(error)
+        write.has_ended.set()
 
     def _row(self, topic: str) -> _Row:
         message = self._retained.get(topic)
