@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
 
@@ -10,7 +11,7 @@ from covey.mesh.services.messages import MAX_SERVICES
 from tests.simulation import simulated
 from tests.simulation.mqtt.site import Device, start_broker
 
-from .test_holders import Museum
+from .test_holders import IN_1970, Museum
 from .test_state import TOPIC
 
 
@@ -128,6 +129,24 @@ async def test_a_new_brokers_clients_get_exactly_the_later_messages_although_its
     assert lamp.payloads == [b"before", b"after"]
 
 
+@pytest.mark.parametrize("has_subscriber", [False, True])
+@simulated
+async def test_a_prompt_correction_replaces_a_retained_message(world, tmp_path, has_subscriber):
+    museum = Museum(world, tmp_path)
+    keeper, broker, controller = await museum.keeper(), await museum.broker(), await museum.node("controller")
+    other = await museum.broker("broker1")
+    if has_subscriber:
+        await museum.lamp(broker)
+    panel = await museum.device(broker, b"20")
+    await museum.clients.run(panel.publish(TOPIC, b"95", retain=True))
+    await asyncio.sleep(0.01)
+    await controller.run(controller.node.retain(TOPIC, b"30"))
+    await controller.exit()
+    assert await museum.get() == [b"30"]
+    await keeper.exit()
+    assert await museum.retained(broker) == await museum.retained(other) == await museum.get() == [b"30"]
+
+
 @simulated
 async def test_a_broker_confirms_deletions_without_waiting_for_its_periodic_write(world, tmp_path):
     museum = Museum(world, tmp_path)
@@ -139,3 +158,23 @@ async def test_a_broker_confirms_deletions_without_waiting_for_its_periodic_writ
         assert await panel.run(panel.node.clear(topic)) == ["broker"]
     assert world.now < began + 1
     assert await museum.retained(await museum.restart("broker")) == []
+
+
+@pytest.mark.parametrize("is_subscribed", [False, True])
+@simulated
+async def test_a_value_from_the_future_is_the_oldest_for_clients_too(world, tmp_path, is_subscribed):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    broker = await museum.broker()
+    saved_at = museum.clients.call(time.time)
+    console = await museum.node("console")
+    await asyncio.sleep(3)
+    await museum.publish(console, b"new", keep=True)
+    await console.exit()
+    lamp = await museum.lamp(broker) if is_subscribed else None
+    museum.set_clock("panel", IN_1970)
+    panel = await museum.node("panel")
+    await panel.run(panel.node.keep(TOPIC, b"old", sent=saved_at))
+    await asyncio.sleep(10)
+    assert (await museum.get())[-1] == (await museum.retained(broker))[-1] == b"new"
+    assert lamp is None or lamp.payloads == [b"new"]

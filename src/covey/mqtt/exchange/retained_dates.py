@@ -77,7 +77,7 @@ class RetainedDates:
 
     def rank_of(self, message: RetainedMessage) -> float:
         """Return a message's date by the present clock; minus infinity if that is unknown or in the future."""
-        return _rank(self.date_of(message.batch.topic, message.dating.sent))
+        return rank(self.date_of(message.batch.topic, message.dating.sent))
 
     # -- corrections, for topics that have a message or deletion
 
@@ -131,7 +131,7 @@ class RetainedDates:
         return True
 
     def _lead_of(self, value: TopicMessage[Any]) -> float:
-        return value.sent - _rank(self.date_of(value.topic, self._sent_of(value.topic)))
+        return value.sent - rank(self.date_of(value.topic, self._sent_of(value.topic)))
 
     def postpone(self, topic: str, earliest: float) -> None:
         """Note that a topic's message or deletion was not published before a date."""
@@ -178,5 +178,6 @@ def margin_for(*, is_copy: bool) -> float:
     return COPY_LAG + SAME_TIME if is_copy else SAME_TIME
 
 
-def _rank(date: float) -> float:
+def rank(date: float) -> float:
+    """Return a date, or minus infinity if it is unknown or in the future."""
     return -math.inf if date == UNKNOWN_DATE or date * 1e9 > future_begins() else date

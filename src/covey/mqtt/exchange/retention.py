@@ -45,7 +45,7 @@ from .retained import (
     RetainedMessage,
     RetainedMessages,
 )
-from .retained_dates import RetainedDates, margin_for
+from .retained_dates import RetainedDates, margin_for, rank
 from .statements import LastWill, Retained
 from .wills import ClientWills
 
@@ -837,7 +837,10 @@ class Retention:
         assert known is not None
         batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
         is_copy = batch.payloads[0] == known.batch.payloads[0]
-        margin = margin_for(is_copy=is_copy)
+        is_from_retain = RETAINED in all_properties(value)
+        # A program may correct a client's message at once. A broker's copy is dated early, and needs the margin.
+        is_correction = is_from_retain and not is_copy and not known.dating.origin
+        margin = 0.0 if is_correction else margin_for(is_copy=is_copy)
         ours = self._as_value(topic, known.dating, _marks_of(known))
         is_later = current.sent_of(value) > current.rank(current.sent_of(ours)) + margin * 1e9
         # A will is dated when the death was noticed, so an earlier value can be its successor.
@@ -851,7 +854,7 @@ class Retention:
         if not may_outrank or is_left_to_others or self.supersedes(value):
             return
 
-        outlasts = (value.stored or RETAINED in all_properties(value)) and not current.is_presumed(value)
+        outlasts = (value.stored or is_from_retain) and not current.is_presumed(value)
         has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
         at = math.nextafter(known.at, math.inf)  # Every change by a client is later.
         predecessors = self.messages.predecessors.encode(topic)
@@ -980,11 +983,11 @@ class Retention:
         """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""
         key = hash(value.topic)
         will = self._last_words.get(key)
+        sent = rank(value.sent)
         if not value.data:  # MQTT cannot retain it, but it still hides older messages.
-            self._mark_seen(batch, value.sent)
+            self._mark_seen(batch, sent)
         elif current.is_last_words(value):
             # Last words can outrank others that have a slightly later date.
-            sent = value.sent
             if will is not None and current.current_of([will, value]) is value:
                 sent = max(sent, will.sent)
             self._offer(batch, sent)
@@ -993,9 +996,9 @@ class Retention:
             del self._last_words[key]
             seen = self._seen.get(key)
             self._router.correct(batch, math.inf if seen is None else seen.until)
-            self._mark_seen(batch, value.sent)
+            self._mark_seen(batch, sent)
         else:
-            self._offer(batch, value.sent)
+            self._offer(batch, sent)
         if key in self._seen and not current.is_deletable(value):
             self._seen[key] = self._seen[key]._replace(is_deletable=False)
 
@@ -1028,7 +1031,7 @@ class Retention:
         if seen is not None:
             is_repeated = seen.payload_hash == hash(batch.payloads[0])
             # The subscriptions from before `seen.until` have this value or a newer one.
-            if is_repeated or sent < seen.sent:
+            if is_repeated or sent < rank(seen.sent):
                 made_after = max(made_after, seen.until)
         has_subscribers = self._router.replay(batch, made_after)
         if has_subscribers:
@@ -1070,7 +1073,7 @@ def _refutes_will(change: Retained, broker: UUID, known: RetainedMessage) -> boo
 
 def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> bool:
     """Whether those who got last words need a value although it is older, because they have proved false."""
-    if value.sent > will.sent:
+    if rank(value.sent) > will.sent:
         return False
     running = () if value.stored else (value.sender.uuid,)
     return is_peer(will.publisher.uuid) or current.current_of([will, value], running) is value
