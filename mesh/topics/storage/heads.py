@@ -348,6 +348,29 @@ class Heads:
 
     # -- messages that others still hold
 
+    def without_identical(self, copies: Sequence[StoredMessage]) -> list[StoredMessage]:
+        """Return the values of another keeper that need `is_news`.
+
+        Nearly all are the current values here too, and a few shared queries find those. One whose age is unknown here
+        is returned, because its copy may have a date.
+        """
+        identical = set()
+        for variables, listed in in_lists([copy.topic for copy in copies]):
+            select = f"""SELECT topic, uuid, published, encoding & {KEEP}, messages.id, sent, stored
+                FROM heads CROSS JOIN {_SERIES} ON series_id = value_series
+                CROSS JOIN publishers ON publishers.id = publisher CROSS JOIN messages ON messages.id = state
+                WHERE topic IN ({variables})"""
+            for topic, uuid, published, keep, message_id, sent, stored in self._execute(
+                select, listed
+            ).fetchall():
+                if not is_undated(self._dates.of_value(message_id, published, sent, stored)):
+                    identical.add((topic, uuid, published, keep))
+        return [
+            copy
+            for copy in copies
+            if (copy.topic, copy.uuid.bytes, copy.published, copy.encoding & KEEP) not in identical
+        ]
+
     def is_news(self, copy: StoredMessage) -> bool:
         """Return whether another keeper's value replaces the current one. What was stored here before never does."""
         current = self.current(copy.topic)
