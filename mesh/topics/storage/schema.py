@@ -12,6 +12,7 @@ from itertools import count
 from covey.errors import ResourceError
 from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
+from covey.system.files import create_if_missing
 
 from ...values.codec import Encoding
 from ..current import DELETED, LAST_WORDS, MQTT_RETAIN, with_marks
@@ -139,16 +140,14 @@ def keep_private(path: str) -> None:
         ResourceError: it cannot be opened.
     """
     try:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        create_if_missing(path)
     except OSError as error:
         raise ResourceError.of(path, error) from error
     try:
-        if sys.platform != "win32" and os.fstat(descriptor).st_mode & 0o777 != 0o600:
-            os.fchmod(descriptor, 0o600)
+        if sys.platform != "win32" and os.stat(path).st_mode & 0o777 != 0o600:
+            os.chmod(path, 0o600)
     except OSError as error:
         _log.warning("%s: other users may read it, as its mode cannot be changed: %s", path, error.strerror)
-    finally:
-        os.close(descriptor)
 
 
 def _prepare(database: sqlite3.Connection, path: str) -> None:
@@ -186,6 +185,7 @@ def _prepare(database: sqlite3.Connection, path: str) -> None:
         kept = execute(f"SELECT max(published), series FROM messages WHERE encoding & {KEEP} GROUP BY series")
         database.executemany("UPDATE series SET kept_until = ? WHERE id = ?", kept.fetchall())
         execute(f"PRAGMA user_version = {_VERSION}")
+    execute(_AUTHORS)
     execute("COMMIT")
 
 

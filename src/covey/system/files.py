@@ -40,6 +40,20 @@ def replace_file(source: str, target: str, folder: int | None = None) -> None:
         time.sleep(0.01)
 
 
+def create_if_missing(path: str) -> None:
+    """Create a file that only its owner can access, unless a usable one exists.
+
+    That one is not opened, because closing any descriptor of a file releases all of the process's POSIX locks on it,
+    including those of SQLite.
+
+    Raises:
+        OSError: the file cannot be created, read or written.
+    """
+    is_usable = os.path.isfile(path) and os.access(path, os.R_OK | os.W_OK)
+    if not is_usable:
+        os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
+
+
 def sync_file(descriptor: int) -> None:
     """Flush an open file to disk, so that it survives a power failure."""
     if sys.platform == "darwin":

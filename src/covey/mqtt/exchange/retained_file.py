@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sqlite3
 import time
 from contextlib import ExitStack, closing
@@ -14,6 +13,7 @@ from covey.errors import ResourceError
 from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.system.file_thread import FileThread
+from covey.system.files import create_if_missing
 from covey.timers import wait_event
 
 from ..protocol.messages import Batch
@@ -118,11 +118,8 @@ class RetainedFile:
         return [row.restored() for row in rows]
 
     def _open(self, cleanup: ExitStack) -> list[_Row]:
-        # Closing a descriptor would release the lock of another broker in this process.
-        is_usable = os.path.isfile(self._path) and os.access(self._path, os.R_OK | os.W_OK)
         try:
-            if not is_usable:
-                os.close(os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600))  # SQLite keeps this mode.
+            create_if_missing(self._path)  # SQLite keeps its mode.
         except OSError as error:
             raise ResourceError.of(self._path, error) from error
         try:
