@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
+from uuid import UUID
 
 from covey import timers
 
@@ -16,6 +17,7 @@ from .message import TopicMessage, message_of
 from .publishing.history import HistoryServer
 from .publishing.wills import Wills
 from .subscribing.manager import SubscriptionManager
+from .tombstones import Signatures
 
 _TIMEOUT = 10.0
 """Seconds for which a keeper waits for its peers' answers. A stopped peer must not hold up others' last words."""
@@ -24,11 +26,17 @@ _TIMEOUT = 10.0
 class Authors:
     """The nodes whose last words a keeper stores. Creating it makes every change reach the keepers."""
 
-    def __init__(self, subscribing: SubscriptionManager, own: Wills, server: HistoryServer) -> None:
+    def __init__(
+        self, subscribing: SubscriptionManager, own: Wills, server: HistoryServer, trust: Signatures | None
+    ) -> None:
         self._subscribing = subscribing
         self._own = own
         self._server = server
+        self._trust = trust
+        """None unless nodes have keys of their own."""
         subscribing.wills.on_change = self._handle_change
+        subscribing.wills.on_withdrawn = server.withdrawals.add
+        subscribing.wills.on_withdrawal_reported = self._handle_reported_withdrawal
         own.on_change = self._handle_own_change
 
     def last_words(self) -> Iterator[TopicMessage[Any]]:
@@ -42,6 +50,16 @@ class Authors:
         """Return the topics on which this node would publish last words if it ended now."""
         return {will.topic for will in self._own.due(has_failed=has_failed)}
 
+    def key_of(self, author: UUID) -> bytes:
+        """Return the long-term public key of a peer; empty if it has none."""
+        if self._trust is None:
+            return b""
+        return self._subscribing.host.public_key_of(author) or b""
+
+    def is_expelled(self, key: bytes) -> bool:
+        """Return whether a result of `key_of` has been revoked or unpinned since."""
+        return bool(key) and self._trust is not None and not self._trust.admits(key)
+
     async def wait_until_found(self, subscriptions: Sequence[Inbox[Any]]) -> None:
         """Wait until the node has found its peers, and they have answered these subscriptions."""
         with suppress(TimeoutError):
@@ -54,7 +72,14 @@ class Authors:
         if will is None or self._subscribing.access.may_receive(author, topic.encode()):
             self._server.note_will(author, topic, will)
 
+    def _handle_reported_withdrawal(self, witness: Peer, author: UUID, topic: str) -> None:
+        # A node that may publish on the topic could replace the last words anyway.
+        if self._subscribing.access.may_receive(witness, topic.encode()):
+            self._server.drop_inherited_will(author, topic)
+
     def _handle_own_change(self, will: Will) -> None:
+        if will.content is None:
+            self._server.withdrawals.add(self._subscribing.host.uuid, will.topic)
         message = None if will.content is None else self._as_message(will)
         self._server.note_will(self._subscribing.host.as_peer(), will.topic, message)
 

@@ -102,7 +102,7 @@ class Topics:
         self._tasks = tasks
         self._host = host
         self._access = access
-        self._has_long_term_keys = signatures is not None
+        self._signatures = signatures
         self._settle = settle
         self._is_publishing = False
         self._forgotten_at: float | None = None
@@ -439,11 +439,13 @@ class Topics:
             self._subscribing.is_present,
             self.publication.stored,
             open_store,
-            Authors(self._subscribing, self.publisher.content.wills, self.publication.stored),
+            Authors(
+                self._subscribing, self.publisher.content.wills, self.publication.stored, self._signatures
+            ),
             commit_interval=commit_interval,
             name_of=self._subscribing.name_of,
             may_serve=None if self._access.topics_to_publish() is None else self._may_publish,
-            has_long_term_keys=self._has_long_term_keys,
+            has_long_term_keys=self._signatures is not None,
         )
 
     def _may_publish(self, topic: str) -> bool:

@@ -45,7 +45,7 @@ _LENGTH = Struct("!H")
 
 
 class Signatures(Protocol):
-    """The part of a trust mode that signs and verifies messages."""
+    """The part of a trust mode that signs and verifies messages, and knows whose keys count."""
 
     def sign(self, purpose: str, message: bytes) -> bytes:
         """Return this node's signature of a message, with whatever else is needed to verify it."""
@@ -53,6 +53,10 @@ class Signatures(Protocol):
 
     def signer_of(self, uuid: UUID, proof: bytes, purpose: str, message: bytes) -> bytes | None:
         """Return the public key of a node if it is a member and the proof is valid, otherwise None."""
+        ...
+
+    def admits(self, public_key: bytes) -> bool:
+        """Return whether a key is neither revoked nor unpinned."""
         ...
 
 

@@ -11,6 +11,7 @@ The frames that deliver messages are in `log/frames.py`.
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
     TRAFFIC   84  subscription(4) time(8) MessagePack           a `TrafficReport`, once a second
     TOMBSTONE 27  until(8) uuid(16) [proof] topic FF [proof] name   a tombstone of any node (`tombstones.py`)
+    WITHDRAWN 28  uuid(16) topic                                last words that were not due (`withdrawals.py`)
     ANSWER    81  version(8) time(8) solicits(1)                 answers INTEREST (`interest.py`)
 
     from the subscriber
@@ -65,6 +66,7 @@ class Kind(enum.IntEnum):
     COMPLETE = 11
     HISTORY = 23
     TOMBSTONE = 27
+    WITHDRAWN = 28
     ANSWER = 81
     CONFIRM = 82
     CONFIRMED = 83

@@ -327,6 +327,9 @@ class Session(Recipient):
         if request.is_keeper or request.position:
             for frame in content.foreign_tombstones(self, pattern):
                 self.write(frame)
+        if request.is_keeper:
+            for frame in content.stored.withdrawals.frames(pattern.matches, self.may_receive):
+                self.write(frame)
         if request.repeats_kept:
             for batch in self._log.repeat_kept(self, pattern, request.position):
                 cursor.append(batch)

@@ -56,6 +56,8 @@ _VERSION_4 = (
         CASE WHEN count(*) > 1 THEN 0 WHEN state NOTNULL THEN id END,
         CASE WHEN count(*) > 1 THEN 0 WHEN plain NOTNULL THEN id END FROM series GROUP BY topic""",
 )
+_AUTHORS = "CREATE TABLE IF NOT EXISTS authors (uuid BLOB PRIMARY KEY, public_key BLOB NOT NULL)"
+"""This table is optional in version 4, so that releases without it can still use the file."""
 VERSION_1_TABLE = "former"
 """The table that holds the messages of a version 1 file until all of them are migrated."""
 _FROM_VERSION_1 = (

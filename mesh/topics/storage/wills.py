@@ -40,10 +40,21 @@ class StoredWills:
 
     def all(self) -> list[StoredMessage]:
         """Return the last words in the file."""
-        rows = self._execute("SELECT topic, uuid, name, published, encoding, data FROM wills")
+        select = """SELECT topic, uuid, name, published, encoding, data, coalesce(public_key, x'')
+            FROM wills LEFT JOIN authors USING (uuid)"""
         return [
-            StoredMessage(topic, UUID(bytes=uuid), name, published, 0, encoding, data, role=Role.ORPHANED)
-            for topic, uuid, name, published, encoding, data in rows
+            StoredMessage(
+                topic,
+                UUID(bytes=uuid),
+                name,
+                published,
+                0,
+                encoding,
+                data,
+                role=Role.ORPHANED,
+                author_key=key,
+            )
+            for topic, uuid, name, published, encoding, data, key in self._execute(select)
         ]
 
     def update(self, changes: Sequence[StoredMessage]) -> list[StoredMessage]:
@@ -64,6 +75,8 @@ class StoredWills:
                 size += needed
                 row = will.topic, will.uuid.bytes, will.name, will.published, will.encoding, will.data
                 execute("INSERT OR REPLACE INTO wills VALUES (?, ?, ?, ?, ?, ?)", row)
+                if will.author_key:
+                    execute("INSERT OR IGNORE INTO authors VALUES (?, ?)", (will.uuid.bytes, will.author_key))
             elif not self._has_warned:
                 self._has_warned = True
                 _log.warning(
@@ -71,6 +84,7 @@ class StoredWills:
                     " give the keeper a larger max_size",
                     will.topic,
                 )
+        execute("DELETE FROM authors WHERE uuid NOT IN (SELECT uuid FROM wills)")
         now = time.time_ns()
         due = (self._as_due(will, now) for will in changes if will.role is Role.ORPHANED)
         return [will for will in due if will is not None]

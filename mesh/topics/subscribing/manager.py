@@ -331,7 +331,7 @@ class SubscriptionManager(Registry):
         self._limit_counts()
         if not has_died:
             self.note_successors(uuid)  # The goodbye may have overtaken its last words.
-            self.wills.remove(uuid)
+            self.wills.handle_goodbye(uuid)
             self._ask_keepers(connection.progress)
             return
         self._dead[uuid] = connection, last_seen

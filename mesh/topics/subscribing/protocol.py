@@ -15,6 +15,7 @@ from covey.transports.stream import StreamLink
 from ...peer import Peer
 from ..inbox import Inbox
 from ..wire import WITH_NUMBER, Kind
+from ..withdrawals import read_withdrawal
 from .backpressure import Backpressure
 from .delays import DelayMonitor
 from .delivery import Delivery
@@ -166,6 +167,9 @@ class Protocol(ABC):
         kind = frame[0]
         if kind == Kind.TOMBSTONE:
             self._manager.handle_tombstone(frame, self._peer)
+            return
+        if kind == Kind.WITHDRAWN:
+            self._manager.wills.on_withdrawal_reported(self._peer, *read_withdrawal(frame))
             return
         subscription = self._manager.by_id.get(int.from_bytes(frame[1 : WITH_NUMBER.size]))
         if subscription is None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import random
 import sqlite3
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -14,10 +16,14 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 import covey.mesh.topics.storage.ages as ages
 from covey.errors import ResourceError
+from covey.mesh.topics.current import is_undated, undated
+from covey.mesh.topics.message import Role
 from covey.mesh.topics.properties import KEEP
+from covey.mesh.topics.storage.heads import Heads
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from tests.marks import not_on_windows
 from tests.mesh.topics.generated import random_pattern, random_topic
@@ -547,3 +553,92 @@ def test_false_last_words_give_way_to_the_value_that_they_have_replaced(
         assert newest(store) == {"a": 3}
         store.withdraw_last_words([PUBLISHER])
         assert newest(store) == {"a": 1 if has_newer_rival else 2}
+
+
+# -- the values of other keepers
+
+
+def test_identical_copies_share_their_queries(tmp_path: Path) -> None:
+    values = [message(f"t/{number}", number + 1, encoding=KEEP) for number in range(600)]
+    with opened(tmp_path / "db") as store:
+        store.add(values)
+        statements: list[str] = []
+        store._database.set_trace_callback(statements.append)
+        assert store.add([replace(value, role=Role.COPY) for value in values]) == 0
+        assert len(statements) < 20
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_skipping_identical_copies_changes_no_result(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    rng = random.Random(seed)
+    began = time.time_ns() - DAY * 10**9
+
+    def random_value() -> StoredMessage:
+        published = began + rng.randrange(3) * 60 * 10**9
+        return message(
+            f"t/{rng.randrange(20)}",
+            published,
+            uuid=UUID(int=rng.randrange(2)),
+            sent=rng.choice([published, published, undated(published)]),
+            encoding=rng.choice([KEEP, KEEP, 0]),
+            role=rng.choice([Role.MESSAGE, Role.COPY, Role.COPY]),
+        )
+
+    commits = [[random_value() for _ in range(30)] for _ in range(8)]
+
+    def results(name: str) -> list[object]:
+        found: list[object] = []
+        with opened(tmp_path / name) as store:
+            for commit in commits:
+                found += [store.add(commit), store.take_unannounced()]
+                pages = store.newest(b"", lambda _topic, _uuid: True)
+                found += [(one.id, is_undated(one.sent)) for page in pages for one in page]
+        return found
+
+    optimized = results("optimized")
+    monkeypatch.setattr(Heads, "without_identical", lambda _heads, copies: copies)
+    assert results("plain") == optimized
+
+
+# -- last words that are not due yet
+
+
+def test_the_key_of_an_author_is_stored_as_long_as_its_last_words(tmp_path: Path) -> None:
+    will = message("t", 1, role=Role.PENDING, author_key=b"k" * 32)
+    with opened(tmp_path / "db") as store:
+        store.add([will])
+    with opened(tmp_path / "db") as store:
+        assert [one.author_key for one in store.pending_wills()] == [will.author_key]
+        store.add([replace(will, role=Role.WITHDRAWN)])
+        assert not store._database.execute("SELECT * FROM authors").fetchall()
+
+
+def test_a_file_without_the_keys_of_authors_keeps_its_last_words(tmp_path: Path) -> None:
+    with opened(tmp_path / "db") as store:
+        store.add([message("t", 1, role=Role.PENDING)])
+        store._database.execute("DROP TABLE authors")
+    with opened(tmp_path / "db") as store:
+        assert [(one.topic, one.author_key) for one in store.pending_wills()] == [("t", b"")]
+
+
+# -- the lock
+
+
+@pytest.mark.integration
+def test_a_refused_second_store_leaves_the_file_locked_for_other_processes(tmp_path: Path) -> None:
+    read = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('SELECT * FROM heads')"
+    with opened(tmp_path / "db"):
+        with pytest.raises(ResourceError, match="another keeper uses it"):
+            MessageStore(tmp_path / "db", 1 << 30, None)
+        other = subprocess.run([sys.executable, "-c", read, tmp_path / "db"], capture_output=True, text=True)
+    assert "database is locked" in other.stderr
+
+
+@not_on_windows("its error for a folder differs")
+def test_a_folder_is_refused_and_keeps_its_mode(tmp_path: Path) -> None:
+    mode = tmp_path.stat().st_mode
+    with pytest.raises(ResourceError, match=r"(?i)is a directory"):
+        MessageStore(tmp_path, 1 << 30, None)
+    assert tmp_path.stat().st_mode == mode
