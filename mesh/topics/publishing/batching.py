@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from time import perf_counter_ns
 from typing import Final
 
 from covey.errors import MessageTooLarge, OptionError
+from covey.system.clock import boot_counter
 from covey.system.clocks import wall_clock_offset
 from covey.system.loops import check_loop
 
@@ -103,8 +103,10 @@ class Batcher:
     """
 
     def __init__(self) -> None:
-        self._epoch = wall_clock_offset()
-        self.log = Log(perf_counter_ns, self._new_topic, self._epoch)
+        # With a clock that stops during suspension, every kept value would become younger by the time asleep.
+        self._clock = boot_counter()
+        self._epoch = wall_clock_offset(self._clock)
+        self.log = Log(self._clock, self._new_topic, self._epoch)
         self.log.on_flush = self._count
         self.topics = self.log.topics
         self.must_yield = False
@@ -232,7 +234,7 @@ class Batcher:
 
     def _start_period(self, duration: int) -> None:
         self._bytes_left = _PERIOD_BYTES
-        self._period_ends_at = perf_counter_ns() + self._epoch + duration
+        self._period_ends_at = self._clock() + self._epoch + duration
         self._loop.call_soon(self._end_period, self._published)
         if self._sweep is None:
             self._schedule_sweep()

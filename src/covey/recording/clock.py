@@ -2,19 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 import time
 
+from covey.system.clock import boot_counter
 
-def _elapsed() -> int:
-    """Return monotonic nanoseconds, including time spent suspended."""
-    if sys.platform != "win32":
-        for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW"):  # Linux, macOS
-            if hasattr(time, name):
-                return time.clock_gettime_ns(getattr(time, name))
-    return time.monotonic_ns()
-
-
+_elapsed = boot_counter()
 _OFFSET = time.time_ns() - _elapsed()
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 
 _MIN_STEP = 50_000_000
 """A smaller change in nanoseconds between the two clocks may be due to their coarse ticks on Windows."""
@@ -14,12 +16,20 @@ if sys.platform == "win32":
         """Return monotonic seconds, including those spent suspended."""
         return time.monotonic()
 
+    def boot_counter() -> Callable[[], int]:
+        """Return a function like `boot_time` with precise nanoseconds. It runs no Python code, to suit hot paths."""
+        return time.perf_counter_ns  # Windows' performance counter includes standby and hibernation.
+
 else:
     _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC_RAW)  # Linux, macOS
 
     def boot_time() -> float:
         """Return monotonic seconds, including those spent suspended."""
         return time.clock_gettime(_CLOCK)
+
+    def boot_counter() -> Callable[[], int]:
+        """Return a function like `boot_time` with precise nanoseconds. It runs no Python code, to suit hot paths."""
+        return partial(time.clock_gettime_ns, _CLOCK)
 
 
 class ClockSteps:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable
 from typing import Final
 
 MONOTONIC_STEP: Final = time.get_clock_info("monotonic").resolution
@@ -31,7 +32,7 @@ def precise_time_ns() -> int:
     return 100 * (now.value - _UNIX_EPOCH)
 
 
-def wall_clock_offset() -> int:
-    """Return the nanoseconds that turn a reading of `time.perf_counter_ns` into Unix time, for timestamps."""
+def wall_clock_offset(counter: Callable[[], int]) -> int:
+    """Return the nanoseconds that turn a reading of a monotonic counter into Unix time, for timestamps."""
     # A preemption between the two readings makes the difference too small.
-    return max(max(precise_time_ns(), _EARLIEST_TIMESTAMP) - time.perf_counter_ns() for _ in range(3))
+    return max(max(precise_time_ns(), _EARLIEST_TIMESTAMP) - counter() for _ in range(3))

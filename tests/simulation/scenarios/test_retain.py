@@ -88,6 +88,22 @@ async def test_a_retained_value_is_cleared_while_its_publisher_runs(world, tmp_p
 
 
 @simulated
+async def test_the_value_of_a_laptop_that_has_slept_keeps_its_age(world, tmp_path):
+    house = House(world, tmp_path)
+    laptop, panel, heard = await house.node("laptop"), await house.node("panel"), await house.follow()
+    await house.publish(laptop, b"open", keep=True)
+    laptop.stop()
+    await house.publish(panel, b"closed", keep=True)
+    await asyncio.sleep(100)
+    laptop.host.slept = 100
+    laptop.resume()
+    await asyncio.sleep(40)
+    assert await house.get() == [b"open", b"closed"]
+    assert await house.get(max_age=120) == []
+    assert heard[-1].data == b"closed"
+
+
+@simulated
 async def test_many_changes_at_once_are_all_confirmed(world, tmp_path):
     house = House(world, tmp_path)
     await house.keeper()

@@ -105,6 +105,7 @@ class Host:
         firewall: see `enable_firewall`; None if there is none.
         clock_offset: seconds by which its wall clock is ahead.
         booted_at: the loop's time from which `time.monotonic_ns` counts, by which a keeper notices a reboot.
+        slept: seconds of suspension, which `time.perf_counter_ns` and `time.monotonic_ns` leave out.
         is_root: whether its programs may exceed `max_buffer_size`.
         max_buffer_size: Linux's `rmem_max` and `wmem_max`.
         segment_sizes: TCP cuts large writes into segments of these sizes, chosen at random.
@@ -121,6 +122,7 @@ class Host:
         self.firewall = None
         self.clock_offset = 0.0
         self.booted_at = 0.0
+        self.slept = 0.0
         self.is_root = False
         self.max_buffer_size = 212_992
         self.tcp_buffer_size = 1 << 20

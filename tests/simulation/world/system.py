@@ -85,9 +85,15 @@ def _replace_clocks(patches, loop):
     def monotonic(real=time.monotonic):  # It is called too often to go through `replace`.
         return loop.now if get_ident() == thread and not loop._closed else real()
 
-    def perf_counter_ns():
+    def clock_gettime_ns(clock):
+        if clock == time.CLOCK_REALTIME:
+            return time_ns()
         loop.now += 1e-8  # Consecutive timestamps differ on a real machine.
         return int(loop.now * 1e9)
+
+    def perf_counter_ns():
+        process = PROCESS.get()
+        return clock_gettime_ns(time.CLOCK_BOOTTIME) - int(1e9 * (process.host.slept if process else 0))
 
     def monotonic_ns():
         process = PROCESS.get()
@@ -109,6 +115,7 @@ def _replace_clocks(patches, loop):
     replace("monotonic_ns", monotonic_ns)
     replace("perf_counter_ns", perf_counter_ns)
     replace("clock_gettime", lambda clock: time_ns() / 1e9 if clock == time.CLOCK_REALTIME else loop.now)
+    replace("clock_gettime_ns", clock_gettime_ns)
     replace("time", lambda: time_ns() / 1e9)
     replace("time_ns", time_ns)
     replace("thread_time", lambda: 0.0)

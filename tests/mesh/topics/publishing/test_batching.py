@@ -126,7 +126,7 @@ async def test_a_message_that_is_too_large_is_refused_between_others() -> None:
 @pytest.fixture
 def steady_clock(monkeypatch):
     """Give each period a thousand messages, however busy the machine is."""
-    monkeypatch.setattr(batching, "perf_counter_ns", count(1000, 1000).__next__)
+    monkeypatch.setattr(batching, "boot_counter", lambda: count(1000, 1000).__next__)
 
 
 async def publish_all(publisher, messages):
