@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, cast
@@ -235,8 +234,8 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             NoRoute: no peer has this routing id (`router_mandatory`).
         """
         identity, message = self._split_address(frames)
-        if next(self._yield_points):
-            await asyncio.sleep(0)
+        if next(self._yield_points) or self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         while not self._route(identity, message):
             await self._wait(self._writers)
 
@@ -275,9 +274,9 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         return message[0], message[1] if len(message) == 2 else message[1:]
 
     def _route(self, identity: bytes, message: Message) -> bool:
-        self._check_open()
         pipe = self._routes.get(identity)
-        if pipe is None:
+        if pipe is None or self._connections.closed:
+            self._check_open()
             if self.router_mandatory:
                 raise NoRoute(identity)
             self.count_unrouted(f"no route to {identity!r}")
@@ -288,6 +287,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             self.count_dropped(pipe, 1, f"the queue of {identity!r} is full")
             return True
         pipe.write(message)
+        self._batcher.queued()
         return True
 
 

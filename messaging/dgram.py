@@ -54,10 +54,13 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
             StateError: the socket is not bound to an address of that family.
             SocketClosed: the socket was closed.
         """
+        if self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         pipe, message = self._route(frames)
         while pipe.full:
             await self._wait(self._writers)
         pipe.write(message)
+        self._batcher.queued()
 
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Send `[address, body]` without waiting.
@@ -70,6 +73,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         if pipe.full:
             raise WouldBlock("the queue is full")
         pipe.write(message)
+        self._batcher.queued()
 
     async def send_to(self, address: str, data: Payload) -> None:
         """Send a datagram; waits and raises like `send_multipart`."""

@@ -1,8 +1,8 @@
 """Batches consecutive messages for the same subscribers in one list, and writes that list to every pipe.
 
 Writing each message to each pipe would dominate a publisher's CPU time. While successive messages go to the same pipes
-and all of these have room, a message is only appended to a list, called a run. Every pipe receives the run in the next
-event loop iteration, or before anything else is written to one of the pipes. If every subscriber has subscribed to
+and all of these have room, a message is only appended to a list, called a run. Every pipe receives the run when the
+batcher flushes it, or before anything else is written to one of the pipes. If every subscriber has subscribed to
 everything, as a multicast address always has, topics are not even compared.
 """
 
@@ -12,7 +12,8 @@ import asyncio
 
 from covey.transports.link import Message, message_size
 
-from .pipe import LARGE, Pipe, schedule
+from .batching import Batcher
+from .pipe import LARGE, Pipe
 from .subscriptions import SubscriptionTable
 
 _MIN_PIPES = 2
@@ -24,9 +25,19 @@ _MAX_RUN_LENGTH = 1023
 class FanOut:
     """Accumulates the current run of messages."""
 
-    __slots__ = ("_full_at", "_loop", "_matches_all", "_pipes", "_table", "messages", "open_until")
+    __slots__ = (
+        "_batcher",
+        "_full_at",
+        "_loop",
+        "_matches_all",
+        "_pipes",
+        "_table",
+        "messages",
+        "open_until",
+    )
 
-    def __init__(self, table: SubscriptionTable[Pipe]) -> None:
+    def __init__(self, table: SubscriptionTable[Pipe], batcher: Batcher) -> None:
+        self._batcher = batcher
         self._table = table
         self._pipes: tuple[Pipe, ...] = ()
         self._full_at = 0
@@ -81,7 +92,7 @@ class FanOut:
             self.open_until = self._full_at - 1
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
-        schedule(self._loop, self.flush)
+        self._batcher.hold(self, self._loop)
         return True
 
     def flush(self) -> None:

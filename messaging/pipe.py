@@ -14,16 +14,18 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Protocol, cast
 
-from covey.errors import MessageTooLarge, StateError
+from covey.errors import MessageTooLarge
 from covey.security.mechanism import Security
 from covey.transports.link import Link, Message, message_size
 from covey.transports.stream import StreamLink
 from covey.transports.zmtp.events import PeerProperties
 from covey.values import Value
+
+from .batching import Batcher
 
 
 class ReceivedMessage(Value):
@@ -85,21 +87,6 @@ def any_large(messages: Sequence[Message]) -> bool:
     return any(message_size(message) >= LARGE for message in messages)
 
 
-def schedule(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    """Call `callback` in the next event loop iteration.
-
-    Raises:
-        StateError: the loop is closed.
-    """
-    try:
-        loop.call_soon(callback)
-    except RuntimeError as error:
-        raise StateError(
-            "this socket was connected in an event loop that is closed; create sockets in the coroutine that "
-            "asyncio.run() runs"
-        ) from error
-
-
 class PipeHost(Protocol):
     """The socket as seen by a pipe. Its methods are called in the loop's thread."""
 
@@ -144,9 +131,11 @@ class Pipe:
         endpoint: the bound or connected endpoint, for events.
         connecting: whether this is the connecting end, in which case the pipe outlives its link.
         limits: high-water marks.
+        batcher: flushes the socket's pipes.
     """
 
     __slots__ = (
+        "_batcher",
         "_capacity",
         "_dequeued",
         "_flush_at",
@@ -184,11 +173,14 @@ class Pipe:
         "uncounted",
     )
 
-    def __init__(self, host: PipeHost, endpoint: str, *, connecting: bool, limits: Limits) -> None:
+    def __init__(
+        self, host: PipeHost, endpoint: str, *, connecting: bool, limits: Limits, batcher: Batcher
+    ) -> None:
         self.host = host
         self.endpoint = endpoint
         self.connecting = connecting
         self._limits = limits
+        self._batcher = batcher
         self._loop = asyncio.get_running_loop()
         self.created_at = self._loop.time()
         """Loop time of creation. For an accepted connection, it precedes everything but the peer's greeting."""
@@ -223,7 +215,7 @@ class Pipe:
         self.uncounted = 0  # inbox entries exempt from the high-water mark (an XPUB's subscriptions)
         self._scheduled = False
         self.flushes_immediately = False
-        """Whether each write is flushed immediately instead of in the next event loop iteration."""
+        """Whether each write is flushed immediately instead of by the batcher."""
         self.sent = 0
         self.received = 0
         self.dropped = 0
@@ -249,7 +241,12 @@ class Pipe:
             MessageTooLarge: the message exceeds the peer's limit, and the peer would close the connection.
         """
         outbox = self.outbox
-        size = len(message) if type(message) is bytes else sum(map(len, message))  # type: ignore[arg-type]
+        if type(message) is bytes:
+            size = len(message)
+        else:
+            size = 0
+            for frame in message:  # For a few frames, this is twice as fast as `message_size`.
+                size += len(frame)  # type: ignore[arg-type]
         is_large = size >= LARGE
         if len(outbox) < self.open_until and not is_large:
             outbox.append(message)
@@ -257,7 +254,7 @@ class Pipe:
         if 0 < self.peer_max_frame_size < size:
             self._refuse_oversized(message)
         if not self._scheduled and not self.flushes_immediately:
-            schedule(self._loop, self.flush)
+            self._batcher.hold(self, self._loop)
             self._scheduled = True
         outbox.append(message)
         if is_large:
@@ -540,7 +537,7 @@ class ConflatingPipe(Pipe):
         if self.peer_max_frame_size:
             self._refuse_oversized(message)
         if not self._scheduled:
-            schedule(self._loop, self.flush)
+            self._batcher.hold(self, self._loop)
             self._scheduled = True
         self.outbox.clear()
         self.outbox.append(message)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
+from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import SocketClosed, StateError, WouldBlock
@@ -13,6 +14,7 @@ from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.zmtp.shared_encoder import SharedEncoder
 
+from .batching import PAUSE
 from .fan_out import FanOut
 from .pipe import LARGE, Pipe, any_large
 from .receiving import Receiver
@@ -46,10 +48,13 @@ def _in_chunks(messages: Iterable[Payload | Sequence[Payload]]) -> Iterator[list
             yield chunk
     while True:
         chunk = []
+        due = perf_counter() + PAUSE
         try:
             # A generator may reuse its buffer, so each item is copied before the next one is taken.
             for item in islice(upcoming, _CHUNK):
                 chunk.append(item if type(item) is bytes else any_message(item))
+                if perf_counter() >= due:
+                    break  # The generator computes between its messages.
         except Exception:
             yield chunk
             raise
@@ -82,7 +87,7 @@ class Publisher(AddressedSender):
         self._subscribed = WaitQueue()
         self._has_custom_routing = self.chooses()
         self._blocks_when_full = self.xpub_nodrop
-        self._run = FanOut(self._table)
+        self._run = FanOut(self._table, self._batcher)
         self.encode_messages = SharedEncoder().encode
 
     def chooses(self) -> bool:
@@ -102,7 +107,13 @@ class Publisher(AddressedSender):
         If a subscriber's queue is full, its copy is dropped, counted and reported by a `Dropped` event.
         """
         run = self._run
-        if type(data) is bytes and len(run.messages) < run.open_until and len(data) < LARGE:
+        # This is one expression for speed, as in `BalancedSender.send`.
+        if (
+            type(data) is bytes
+            and len(run.messages) < run.open_until
+            and len(data) < LARGE
+            and perf_counter() < self._batcher.due
+        ):
             run.messages.append(data)
         else:
             await self._send_individually(as_payload(data))
@@ -112,15 +123,16 @@ class Publisher(AddressedSender):
         message = as_message(frames)
         run = self._run
         last_frame = message if isinstance(message, bytes) else message[-1]
-        if len(run.messages) < run.open_until and len(last_frame) < LARGE:
+        fits_run = len(run.messages) < run.open_until and len(last_frame) < LARGE
+        if fits_run and perf_counter() < self._batcher.due:
             run.messages.append(message)
         else:
             await self._send_individually(message)
 
     async def _send_individually(self, message: Message) -> None:
         """Send a message that cannot join the current run; after a full run, let other tasks run first."""
-        if next(self._yield_points) or self._run.is_exhausted:
-            await asyncio.sleep(0)
+        if next(self._yield_points) or self._run.is_exhausted or self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         if self._connections.closed:
             self._check_open()
         while not self._distribute(message):
@@ -216,12 +228,13 @@ class Publisher(AddressedSender):
     def _distribute(self, message: Message) -> bool:
         """Send to every subscriber of the topic; return False, with nothing sent, if a full queue requires waiting."""
         topic: bytes = message if type(message) is bytes else message[0]  # type: ignore[assignment]
-        pipes: Iterable[Pipe]
+        pipes: Sequence[Pipe]
         if self._has_custom_routing:
             pipes = self._recipients(topic)
         else:
             matching = self._table.match(topic)
             if self._run.add(message, matching):
+                self._batcher.queued(len(matching))
                 return True
             pipes = matching
         if self._blocks_when_full:
@@ -233,9 +246,10 @@ class Publisher(AddressedSender):
                 self.offer(pipe, message)
             else:
                 pipe.write(message)
+        self._batcher.queued(len(pipes))
         return True
 
-    def _recipients(self, topic: bytes) -> Iterable[Pipe]:
+    def _recipients(self, topic: bytes) -> Sequence[Pipe]:
         if not self.invert_matching:
             return self._table.match(topic)
         matching = set(self._table.match(topic))
@@ -425,7 +439,7 @@ class XPub(Publisher, Receiver[Any]):
         """Extend the check to `xpub_manual_last_value`."""
         return super().chooses() or self.xpub_manual_last_value
 
-    def _recipients(self, topic: bytes) -> Iterable[Pipe]:
+    def _recipients(self, topic: bytes) -> Sequence[Pipe]:
         pipes = super()._recipients(topic)
         if not self._is_next_for_last_sender:
             return pipes

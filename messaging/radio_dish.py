@@ -6,7 +6,6 @@ message is one datagram, or two frames in a PGM stream, and every DISH does its 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -18,7 +17,7 @@ from covey.transports.link import Message
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import AddressedSender, Payload, as_payload
-from .waiting import WaitQueue, yield_points
+from .waiting import WaitQueue
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -131,7 +130,6 @@ class Radio(AddressedSender):
         self._table: GroupTable[Pipe] = GroupTable()
         self._joined = WaitQueue()
         self._max_size = 0
-        self._yield_points = yield_points()
 
     async def send(self, data: Payload, group: str | bytes = "") -> None:
         """Send a message to every DISH in `group`.
@@ -147,8 +145,8 @@ class Radio(AddressedSender):
             SocketClosed: the socket was closed.
         """
         message = self._as_message(data, group)
-        if next(self._yield_points):
-            await asyncio.sleep(0)
+        if next(self._yield_points) or self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         self._check_open()
         while not self._distribute(message):
             await self._wait(self._writers)
@@ -200,6 +198,7 @@ class Radio(AddressedSender):
             return False
         for pipe in pipes:
             self.offer(pipe, message)
+        self._batcher.queued(len(pipes))
         return True
 
     def _must_wait(self, pipe: Pipe) -> bool:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
+from time import perf_counter
 from typing import TYPE_CHECKING, cast
 
 from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
@@ -51,8 +51,12 @@ def as_message(frames: Sequence[Payload]) -> Message:
         TypeError: a frame is not bytes-like.
         ValueError: there are no frames.
     """
-    if type(frames) is list and len(frames) > 1 and [*map(type, frames)].count(bytes) == len(frames):
-        return frames.copy()
+    if type(frames) is list and len(frames) > 1:
+        for frame in frames:  # For a few frames, a plain loop is twice as fast as `all` or `map`.
+            if type(frame) is not bytes:
+                break
+        else:
+            return frames.copy()
     if isinstance(frames, (bytes, bytearray, memoryview, str)):
         raise TypeError("send_multipart takes a sequence of frames; send() takes one")
     if type(frames) is not list and not isinstance(frames, Sequence):
@@ -104,7 +108,6 @@ class BalancedSender(Socket):
         self._writable: deque[Pipe] = deque()  # pipes with room, the next one first
         self._only: Pipe | None = None  # the only pipe with room, as of the last write
         self._writers = WaitQueue()
-        self._must_yield = False  # a queue was flushed inside send: let other tasks run
 
     @role("sends")
     @fast_path("send")
@@ -124,15 +127,16 @@ class BalancedSender(Socket):
             and len(pipe.outbox) < pipe.open_until
             and type(data) is bytes
             and len(data) < LARGE
+            and perf_counter() < self._batcher.due
         ):
             pipe.outbox.append(data)
             return
         message = as_payload(data)
-        if self._must_yield:
-            self._must_yield = False
-            await asyncio.sleep(0)
+        if self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         while not self._push(message):
             await self._wait_writable()
+        self._batcher.queued()
 
     @role("sends")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
@@ -141,13 +145,13 @@ class BalancedSender(Socket):
         Cancel: the message was not queued.
         """
         message = self._as_message(frames)
-        if _append_pair(self._only, message):
+        if _append_pair(self._only, message, self._batcher.due):
             return
-        if self._must_yield:
-            self._must_yield = False
-            await asyncio.sleep(0)
+        if self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         while not self._push(message):
             await self._wait_writable()
+        self._batcher.queued()
 
     def send_nowait(self, data: Payload) -> None:
         """Queue a single-frame message without waiting.
@@ -158,6 +162,7 @@ class BalancedSender(Socket):
         if not self._push(as_payload(data)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
+        self._batcher.queued()
 
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Queue a multipart message without waiting.
@@ -168,6 +173,7 @@ class BalancedSender(Socket):
         if not self._push(self._as_message(frames)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
+        self._batcher.queued()
 
     @role("sends")
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
@@ -185,6 +191,7 @@ class BalancedSender(Socket):
                 pass  # The loop below stops at the invalid message.
             else:
                 return await self._send_batch(batch)
+        is_eager = type(messages) in EAGER_COLLECTIONS  # Any other iterable may pause between its messages.
         count = 0
         for data in messages:
             count += 1
@@ -195,29 +202,33 @@ class BalancedSender(Socket):
                 and len(pipe.outbox) < pipe.open_until
                 and type(data) is bytes
                 and len(data) < LARGE
+                and (is_eager or perf_counter() < self._batcher.due)
             ):
                 pipe.outbox.append(data)
                 continue
             message = data if type(data) is bytes else self._any_message(data)
-            if self._must_yield:
-                self._must_yield = False
-                await asyncio.sleep(0)
+            if self._batcher.must_yield:
+                await self._batcher.let_loop_run()
             while not self._push(message):
                 await self._wait_writable()
+            if not is_eager:
+                self._batcher.queued()
+        if is_eager:
+            self._batcher.queued()
         return count
 
     async def _send_batch(self, batch: list[Message]) -> int:
         """Queue a list of messages, most of which have several frames."""
         done = 0
         while done < len(batch):
-            if self._must_yield:
-                self._must_yield = False
-                await asyncio.sleep(0)
+            if self._batcher.must_yield:
+                await self._batcher.let_loop_run()
             if sent := self._push_many(batch[done : done + _CHUNK]):
                 done += sent
-                self._must_yield = True
+                self._batcher.must_yield = True
             else:
                 await self._wait_writable()
+        self._batcher.queued()
         return done
 
     @role("takes messages")
@@ -252,6 +263,7 @@ class BalancedSender(Socket):
                     return count  # Raising would hide how many messages were queued.
                 raise
             sent = self._push_many(batch)
+            self._batcher.queued()
             count += sent
             # A pipe is flushed when it fills, so there may be room again.
             is_full = sent < len(batch) or not self._writable
@@ -266,6 +278,7 @@ class BalancedSender(Socket):
         count = 0
         for data in messages:
             self._push_taken(data)
+            self._batcher.queued()
             count += 1
             if not self.can_send:
                 break
@@ -330,7 +343,7 @@ class BalancedSender(Socket):
         elif self._only is not pipe and self._may_bypass_push:
             self._only = pipe
         if pipe.write(message):
-            self._must_yield = True
+            self._batcher.must_yield = True
             if pipe.full:
                 pipes.remove(pipe)
         return True
@@ -376,9 +389,9 @@ def as_messages(batch: list[Payload | Sequence[Payload]]) -> list[Message]:
     return [any_message(item) for item in batch]
 
 
-def _append_pair(pipe: Pipe | None, message: Message) -> bool:
-    """Queue a message of two small frames if a flush is already scheduled; return whether it was queued."""
-    if pipe is None or len(pipe.outbox) >= pipe.open_until:
+def _append_pair(pipe: Pipe | None, message: Message, due: float) -> bool:
+    """Queue a message of two small frames if a flush is scheduled and not yet due; return whether it was queued."""
+    if pipe is None or len(pipe.outbox) >= pipe.open_until or perf_counter() >= due:
         return False
     if len(message) != 2 or type(message) is bytes:
         return False

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -157,8 +156,8 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
             NoRoute: no peer has that routing id.
         """
         message = as_payload(data)
-        if next(self._yield_points):
-            await asyncio.sleep(0)
+        if next(self._yield_points) or self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         while not self._route(routing_id, message):
             await self._wait(self._writers)
 
@@ -180,6 +179,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
         if pipe.full:
             return False
         pipe.write(message)
+        self._batcher.queued()
         return True
 
     # -- peers --------------------------------------------------------------------------------------------

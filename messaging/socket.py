@@ -79,6 +79,7 @@ class Socket(SocketType):
         self._connections = Connections(self, self, checked_security(security))
         self._endpoints = Endpoints(self._connections, node)
         self._pipes = self._connections.pipes
+        self._batcher = self._connections.batcher
 
     def __dir__(self) -> list[str]:
         offered = _PUBLIC_NAMES | {option.name for option in self.declared_options()}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -105,8 +104,8 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         Raises:
             NoRoute: no connection has this routing id.
         """
-        if next(self._yield_points):
-            await asyncio.sleep(0)
+        if next(self._yield_points) or self._batcher.must_yield:
+            await self._batcher.let_loop_run()
         while not self._route(frames):
             await self._wait(self._writers)
 
@@ -135,4 +134,5 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         if pipe.full:
             return False
         pipe.write(data)
+        self._batcher.queued()
         return True

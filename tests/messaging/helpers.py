@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 from covey.messaging.socket import Socket
 
-__all__ = ["TIMEOUT", "connected", "soon"]
+__all__ = ["TIMEOUT", "connected", "hold_until_next_iteration", "soon"]
 
 TIMEOUT = 60
 T = TypeVar("T")
@@ -21,6 +22,11 @@ async def soon(what: Awaitable[T]) -> T:
     """Await with a timeout."""
     async with asyncio.timeout(TIMEOUT):
         return await what
+
+
+def hold_until_next_iteration(socket: Socket) -> None:
+    """Let a socket treat all its messages as one burst, however much time passes between them."""
+    socket._batcher.due = math.inf
 
 
 @asynccontextmanager

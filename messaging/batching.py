@@ -1,0 +1,131 @@
+"""Decides when the messages that a socket has queued are written to the kernel.
+
+One write costs as much as dozens of calls to `send`, so a burst is held until the event loop's next iteration. But a
+program may compute instead of letting its loop run, as a worker with a backlog does. A message that follows a pause is
+therefore written at once, with all that is still held. So is one per millisecond of a stream, which spares the fast
+paths from recording each message's time. That time is kept for the socket and not for each pipe, because a burst to
+many peers reaches each of them only now and then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from time import perf_counter
+from typing import Final, Protocol
+
+from covey.errors import StateError
+
+PAUSE: Final = 0.001
+"""Seconds after which a socket's next message is written at once, with those that are held."""
+_DELAY_PER_PEER: Final = 0.0001
+"""Further seconds for each further peer of a batch, so that the writes take only a small share of a sender's time."""
+_MAX_UNBATCHED: Final = 8
+"""Messages that are written singly after a pause in which the event loop did not run, such as the results of a task."""
+
+
+class Flushable(Protocol):
+    """A queue of messages: a pipe's outbox, or a publisher's run."""
+
+    def flush(self) -> None:
+        """Pass the messages on."""
+        ...
+
+
+class Batcher:
+    """Flushes the queues of one socket in the next event loop iteration, or earlier after a pause.
+
+    Attributes:
+        due: the `perf_counter` time from which no message is held. Until then, a fast path need not call `queued`.
+        must_yield: whether a sender that can wait should call `let_loop_run` before its next message.
+    """
+
+    __slots__ = (
+        "_has_waited",
+        "_held",
+        "_is_scheduled",
+        "_is_yielding",
+        "_loop",
+        "_unbatched",
+        "due",
+        "must_yield",
+    )
+
+    def __init__(self) -> None:
+        self._held: dict[Flushable, None] = {}
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._is_scheduled = False
+        self._is_yielding = False
+        self._has_waited = False  # whether the program has let its loop run since a batch was last due
+        self._unbatched = 0  # number of further messages to write singly
+        self.due = 0.0
+        self.must_yield = False
+
+    def hold(self, queue: Flushable, loop: asyncio.AbstractEventLoop) -> None:
+        """Flush a queue in the next iteration of `loop` at the latest.
+
+        Raises:
+            StateError: the loop is closed.
+        """
+        self._loop = loop
+        self._schedule(loop)
+        self._held[queue] = None
+
+    def queued(self, peers: int = 1) -> None:
+        """Note that the application has queued a message for some peers, and flush if that is due."""
+        if perf_counter() < self.due:
+            return
+        further_writes = max(peers, len(self._held), 1) - 1
+        overdue = perf_counter() - self.due - further_writes * _DELAY_PER_PEER
+        if overdue >= 0 or self._unbatched:
+            self._flush_now(has_paused=overdue >= PAUSE)
+
+    async def let_loop_run(self) -> None:
+        """Yield to the event loop for one iteration, on behalf of a program that does not wait itself."""
+        self.must_yield = False
+        self._is_yielding = True
+        try:
+            await asyncio.sleep(0)
+        finally:
+            self._is_yielding = False
+
+    def _flush_now(self, *, has_paused: bool) -> None:
+        if self._loop is not None:  # Otherwise nothing was ever held.
+            if has_paused and not self._has_waited:
+                # The program will probably compute again. Handshakes and partial writes need the loop meanwhile.
+                self._unbatched = _MAX_UNBATCHED
+                self.must_yield = True
+            self._unbatched = max(0, self._unbatched - 1)
+            self._has_waited = False
+            self._schedule(self._loop)
+            self._flush()
+        self.due = perf_counter() + (0 if self._unbatched else PAUSE)
+
+    def _schedule(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._is_scheduled:
+            return
+        try:
+            loop.call_soon(self._on_iteration, loop)
+        except RuntimeError as error:
+            raise StateError(
+                "this socket was connected in an event loop that is closed; create sockets in the coroutine that "
+                "asyncio.run() runs"
+            ) from error
+        self._is_scheduled = True
+
+    def _on_iteration(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._is_scheduled = False
+        self.must_yield = False
+        if not self._is_yielding:
+            self._has_waited = True
+            self._unbatched = 0
+        try:
+            self._flush()
+        finally:
+            if self._held:  # One queue's error must not hold up the others.
+                self._schedule(loop)
+
+    def _flush(self) -> None:
+        held = self._held
+        for queue in [*held]:
+            held.pop(queue, None)
+            queue.flush()

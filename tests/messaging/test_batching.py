@@ -1,0 +1,219 @@
+"""A message that follows a pause leaves at once, even if the program never waits. Bursts share their writes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import AsyncExitStack
+
+import pytest
+
+import covey
+from covey.messaging import batching, pubsub, sending
+from covey.transports.stream_sender import StreamSender
+
+LOOPBACK = "tcp://127.0.0.1:*"
+
+
+class Clock:
+    """Stands in for `perf_counter`, so that a busy machine adds no pauses."""
+
+    def __init__(self) -> None:
+        self.now = 1000.0
+
+    def __call__(self) -> float:
+        return self.now
+
+    def compute(self, seconds: float = 0.05) -> None:
+        self.now += seconds
+
+
+@pytest.fixture
+def clock(monkeypatch) -> Clock:
+    clock = Clock()
+    for module in (batching, pubsub, sending):
+        monkeypatch.setattr(module, "perf_counter", clock)
+    return clock
+
+
+@pytest.fixture
+def writes(monkeypatch) -> list[int]:
+    """The number of messages in each write to a connection."""
+    sizes = []
+    transmit = StreamSender.transmit
+
+    def counting(link, outbox: deque) -> None:
+        if outbox:
+            sizes.append(len(outbox))
+        transmit(link, outbox)
+
+    monkeypatch.setattr(StreamSender, "transmit", counting)
+    return sizes
+
+
+@pytest.fixture
+async def stack():
+    async with AsyncExitStack() as stack:
+        yield stack
+
+
+async def connect(stack, sender, *receivers):
+    endpoint = await (await stack.enter_async_context(sender)).bind(LOOPBACK)
+    for receiver in receivers:
+        await (await stack.enter_async_context(receiver)).connect(endpoint)
+    await sender.wait_connected(len(receivers))
+    return sender
+
+
+async def push(stack, peers=1, **options):
+    return await connect(stack, covey.Push(**options), *(covey.Pull() for _ in range(peers)))
+
+
+async def pub(stack, peers=1, topic=b"", **options):
+    subscribers = [covey.Sub() for _ in range(peers)]
+    for subscriber in subscribers:
+        subscriber.subscribe(topic)
+    publisher = await connect(stack, covey.Pub(**options), *subscribers)
+    await publisher.wait_subscribed(b"x", peers)
+    return publisher
+
+
+async def router(stack, peers=1):
+    return await connect(stack, covey.Router(), *(covey.Dealer(routing_id=b"%d" % at) for at in range(peers)))
+
+
+async def radio(stack):
+    dish = covey.Dish()
+    dish.join("")
+    sender = await connect(stack, covey.Radio(), dish)
+    await sender.wait_joined()
+    return sender
+
+
+async def server(stack):
+    client = covey.Client()
+    sender = await connect(stack, covey.Server(), client)
+    await client.send(b"")
+    number, _ = await sender.recv_from()
+    return lambda: sender.send(b"x", routing_id=number)
+
+
+def calling(make, method, argument):
+    async def prepare(stack):
+        function = getattr(await make(stack), method)
+
+        async def send():
+            result = function(argument)
+            if asyncio.iscoroutine(result):
+                await result
+
+        return send
+
+    return prepare
+
+
+SENDERS = {
+    "push": calling(push, "send", b"x"),
+    "push-multipart": calling(push, "send_multipart", [b"x", b"y"]),
+    "push-nowait": calling(push, "send_nowait", b"x"),
+    "push-many": calling(push, "send_many", [b"x"]),
+    "push-to-three": calling(lambda stack: push(stack, 3), "send", b"x"),
+    "dealer": calling(lambda stack: connect(stack, covey.Dealer(), covey.Router()), "send", b"x"),
+    "pair": calling(lambda stack: connect(stack, covey.Pair(), covey.Pair()), "send", b"x"),
+    "pub": calling(pub, "send", b"x"),
+    "pub-multipart": calling(pub, "send_multipart", [b"x", b"y"]),
+    "pub-nowait": calling(pub, "send_nowait", b"x"),
+    "pub-with-topic": calling(lambda stack: pub(stack, topic=b"x"), "send", b"x"),
+    "router": calling(router, "send_multipart", [b"0", b"x"]),
+    "router-nowait": calling(router, "send_multipart_nowait", [b"0", b"x"]),
+    "radio": calling(radio, "send", b"x"),
+    "server": server,
+}
+each_sender = pytest.mark.parametrize("prepare", SENDERS.values(), ids=SENDERS)
+
+
+@each_sender
+@pytest.mark.parametrize("results", [1, 3])
+async def test_the_results_of_a_task_leave_before_the_next_task(stack, clock, writes, prepare, results):
+    send = await prepare(stack)
+    writes.clear()
+    for task in range(1, 6):
+        clock.compute()
+        for _ in range(results):
+            await send()
+        assert sum(writes) == task * results
+
+
+@each_sender
+@pytest.mark.parametrize("length", [20, 1500])
+async def test_a_message_after_a_pause_takes_the_rest_of_a_burst_with_it(
+    stack, clock, writes, prepare, length
+):
+    send = await prepare(stack)
+    writes.clear()
+    for _ in range(length):
+        await send()
+    clock.compute()
+    await send()
+    assert sum(writes) == length + 1
+
+
+@pytest.mark.parametrize("name", ["push", "push-multipart", "pub", "pub-with-topic", "router", "radio"])
+async def test_a_burst_of_a_program_that_waits_takes_two_writes(stack, clock, writes, name):
+    send = await SENDERS[name](stack)
+    await send()
+    for _ in range(3):
+        await asyncio.sleep(0)
+        clock.compute()
+        writes.clear()
+        for _ in range(50):
+            await send()
+        await asyncio.sleep(0)
+        assert writes == [1, 49]
+
+
+@pytest.mark.parametrize("make", [push, pub])
+async def test_a_generator_that_computes_has_each_message_sent(stack, clock, writes, make):
+    def results():
+        for task in range(5):
+            assert sum(writes) == task
+            clock.compute()
+            yield b"x"
+
+    sender = await make(stack)
+    writes.clear()
+    assert await sender.send_many(results()) == 5
+
+
+@pytest.mark.parametrize("options", [{}, {"conflate": True}])
+async def test_each_frame_of_a_camera_reaches_every_subscriber(stack, clock, writes, options):
+    publisher = await pub(stack, 3, **options)
+    writes.clear()
+    for frame in range(1, 6):
+        clock.compute()
+        await publisher.send(b"x")
+        assert sum(writes) == 3 * frame
+
+
+async def test_a_stream_to_many_peers_is_batched_although_each_gets_little(stack, clock, writes):
+    sender = await router(stack, 20)
+    await sender.send_multipart([b"0", b"x"])
+    await asyncio.sleep(0)
+    writes.clear()
+    for number in range(200):
+        clock.compute(0.000_01)
+        await sender.send_multipart([b"%d" % (number % 20), b"x"])
+    await asyncio.sleep(0)
+    assert sum(writes) == 200
+    assert len(writes) <= 2 * 20
+
+
+async def test_a_worker_that_never_waits_completes_its_handshake(stack, clock):
+    sink = await stack.enter_async_context(covey.Pull())
+    results = await stack.enter_async_context(covey.Push())
+    await results.connect(await sink.bind(LOOPBACK))
+    async with asyncio.timeout(30):
+        for _ in range(500):
+            clock.compute()
+            await results.send(b"x")
+    assert sink.can_receive
