@@ -3,51 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
-from struct import Struct
+from contextlib import suppress
 from typing import Any
 
-from covey.errors import SocketClosed, UsageError, WouldBlock
+from covey.errors import SocketClosed, UsageError
 from covey.marks import asynchronous
 from covey.unexpected import run_until_one_ends
 from covey.values import Value
 
+from .forwarding import End, Forwarder, Route
 from .socket import Socket
-
-_COUNTERS = Struct("=Q")
+from .waiting import WaitQueue
 
 
 class ProxyStatistics(Value):
-    """A proxy's counters, as (frames, bytes) pairs like libzmq's."""
+    """A proxy's counters of forwarded messages, as (frames, bytes) pairs like libzmq's."""
 
     frontend_received: tuple[int, int]
     frontend_sent: tuple[int, int]
     backend_received: tuple[int, int]
     backend_sent: tuple[int, int]
     lost: int
-    """Messages lost because the proxy was cancelled while it held them and the target had no room."""
-
-
-class _Counter:
-    __slots__ = ("byte_count", "parts")
-
-    def __init__(self) -> None:
-        self.parts = 0
-        self.byte_count = 0
-
-    def count(self, frames: list[bytes]) -> None:
-        self.parts += len(frames)
-        self.byte_count += sum(map(len, frames))
-
-    @property
-    def value(self) -> tuple[int, int]:
-        return self.parts, self.byte_count
+    """Messages that a socket rejected with an error, such as `NoRoute`, which `run` then raised."""
 
 
 @asynchronous
 class Proxy:
     """Forwards messages in each direction that the two socket types allow. It can be paused and stopped.
+
+    Messages wait in the receiving socket while the other one has no room, and stay there when the proxy ends.
 
     Args:
         frontend: the first socket.
@@ -56,38 +40,37 @@ class Proxy:
     """
 
     def __init__(self, frontend: Socket, backend: Socket, capture: Socket | None = None) -> None:
-        self._frontend = frontend
-        self._backend = backend
-        self._capture: Any = capture
-        self._may_run = asyncio.Event()
-        self._may_run.set()
-        self._stopped = asyncio.Event()
-        self._counters = {
-            (end, direction): _Counter() for end in ("front", "back") for direction in ("received", "sent")
-        }
-        self._lost = 0
+        self._front = End(frontend)
+        self._back = End(backend)
+        copies = None if capture is None else End(capture)
+        inbound = Route(self._front, self._back, copies)
+        outbound = Route(self._back, self._front, copies)
+        self._forwarder = Forwarder(inbound, outbound)
+        self._steered = WaitQueue()
 
     def pause(self) -> None:
         """Stop forwarding messages until `resume`."""
-        self._may_run.clear()
+        self._forwarder.is_paused = True
 
     def resume(self) -> None:
         """Resume forwarding."""
-        self._may_run.set()
+        self._forwarder.is_paused = False
+        self._steered.wake_all()
 
     def stop(self) -> None:
         """Make `run` return; no message is lost."""
-        self._stopped.set()
+        self._forwarder.is_stopped = True
+        self._steered.wake_all()
 
     def statistics(self) -> ProxyStatistics:
         """Return a snapshot of the counters."""
-        values = {key: counter.value for key, counter in self._counters.items()}
+        frontend_received, frontend_sent, backend_received, backend_sent = self._forwarder.counters()
         return ProxyStatistics(
-            frontend_received=values["front", "received"],
-            frontend_sent=values["front", "sent"],
-            backend_received=values["back", "received"],
-            backend_sent=values["back", "sent"],
-            lost=self._lost,
+            frontend_received=frontend_received,
+            frontend_sent=frontend_sent,
+            backend_received=backend_received,
+            backend_sent=backend_sent,
+            lost=sum(route.lost for route in self._forwarder.routes),
         )
 
     async def run(self, control: Socket | None = None) -> None:
@@ -97,79 +80,61 @@ class Proxy:
             control: a socket that receives the commands PAUSE, RESUME, TERMINATE and STATISTICS; a REP answers each.
 
         Raises:
-            UsageError: the two types cannot exchange messages in either direction.
+            UsageError: the two types cannot exchange messages in either direction, or one is REQ or REP.
 
-        Cancel: a message that was already received is forwarded if there is room, otherwise counted as lost.
+        Cancel: no message is lost.
         """
-        frontend = self._frontend
-        backend = self._backend
-        if not (_can_forward(frontend, backend) or _can_forward(backend, frontend)):
-            raise UsageError(f"{frontend!r} and {backend!r} cannot exchange messages")
-        directions = [self._forward(frontend, backend, "front", "back")]
-        if backend is not frontend:
-            directions.append(self._forward(backend, frontend, "back", "front"))
+        self._check_types()
+        routes = self._forwarder.routes
+        sources = [route.source for route in routes]
+        jobs = [self._forward(route) for route in routes]
+        jobs += [_wait_closed(route.target.socket) for route in routes if route.target not in sources]
         if control is not None:
-            directions.append(self._handle_control(control))
-        with suppress(SocketClosed):
-            await run_until_one_ends(*directions, self._stopped.wait())
-
-    async def _forward(self, source: Any, target: Any, source_counter: str, target_counter: str) -> None:
-        if not _can_forward(source, target):
-            await self._stopped.wait()
-            return
-        received = self._counters[source_counter, "received"]
-        sent = self._counters[target_counter, "sent"]
-        while True:
-            await self._may_run.wait()
-            frames = await source.recv_multipart()
-            received.count(frames)
-            async with self._forward_on_cancel(target, frames):
-                if self._capture is not None:
-                    await self._capture.send_multipart(frames)
-                await target.send_multipart(frames)
-            sent.count(frames)
-
-    @asynccontextmanager
-    async def _forward_on_cancel(self, target: Any, frames: list[bytes]) -> AsyncIterator[None]:
-        """Try once more to forward a message if the proxy is cancelled while it waits for room."""
+            jobs.append(self._handle_control(control))
         try:
-            yield
-        except asyncio.CancelledError:
-            try:
-                target.send_multipart_nowait(frames)
-            except (WouldBlock, SocketClosed):
-                self._lost += 1
-            raise
+            with suppress(SocketClosed):
+                await run_until_one_ends(*jobs, self._wait_stopped())
+        finally:
+            self._forwarder.give_back()
+
+    def _check_types(self) -> None:
+        if not self._forwarder.routes:
+            raise UsageError(f"{self._front.socket!r} and {self._back.socket!r} cannot exchange messages")
+        if self._front.is_lockstep or self._back.is_lockstep:
+            raise UsageError("a proxy needs a ROUTER in place of a REP, and a DEALER in place of a REQ")
+        self._forwarder.check_capture()
+
+    async def _forward(self, route: Route) -> None:
+        forwarder = self._forwarder
+        source = route.source.socket
+        while not forwarder.is_stopped:
+            if forwarder.is_paused:
+                await self._steered.wait()
+            elif not route.has_messages:
+                await source._wait(source._readers)
+            elif (full := route.full_end()) is not None:
+                await full.socket._wait(full.socket._writers)
+            else:
+                route.forward()
+                if route.has_messages:
+                    await asyncio.sleep(0)
+
+    async def _wait_stopped(self) -> None:
+        while not self._forwarder.is_stopped:
+            await self._steered.wait()
 
     async def _handle_control(self, control: Any) -> None:
-        must_reply = control.socket_type == "REP"
         while True:
-            command = await control.recv()
-            if command == b"STATISTICS":
-                if hasattr(control, "send_multipart"):
-                    await control.send_multipart(self._pack_counters())
-                continue
-            if must_reply:
-                await control.send(b"")
-            actions = {b"PAUSE": self.pause, b"RESUME": self.resume, b"TERMINATE": self.stop}
-            action = actions.get(command)
-            if action is not None:
-                action()
-
-    def _pack_counters(self) -> list[bytes]:
-        """Return the eight counters in the format of libzmq's steerable proxy."""
-        stats = self.statistics()
-        pairs = (
-            stats.frontend_received,
-            stats.frontend_sent,
-            stats.backend_received,
-            stats.backend_sent,
-        )
-        return [_COUNTERS.pack(number) for pair in pairs for number in pair]
+            reply = self._forwarder.obey(control, await control.recv_multipart())
+            self._steered.wake_all()
+            if reply:
+                await control.send_multipart(reply)
 
 
-def _can_forward(source: object, target: object) -> bool:
-    return hasattr(source, "recv_multipart") and hasattr(target, "send_multipart")
+async def _wait_closed(socket: Socket) -> None:
+    """Raise SocketClosed once the socket is closed."""
+    while True:
+        await socket._wait(socket._connections.changed)
 
 
 @asynchronous

@@ -123,6 +123,11 @@ class XSub(_Subscriber):
         False, "Send every cancellation, even if the topic is still subscribed.", number=115
     )
 
+    @property
+    def can_send(self) -> bool:
+        """Always True, because an XSUB drops what a publisher has no room for."""
+        return True
+
     def is_wanted(self, message: Any) -> bool:
         """Return True: an XSUB does not filter again."""
         return True

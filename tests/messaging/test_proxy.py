@@ -3,15 +3,47 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import asynccontextmanager, suppress
+from random import Random
 from struct import unpack
 
 import pytest
 
-from covey.errors import UsageError
+from covey.errors import NoRoute, UsageError
 from covey.messaging import Dealer, Pair, Pull, Push, Rep, Req, Router, Sub, XPub, XSub
 from covey.messaging.proxy import Proxy, proxy
 from covey.messaging.pubsub import Pub
 from tests.messaging.helpers import soon
+
+
+async def join(peer, socket):
+    """Connect a peer to one of the proxy's sockets."""
+    count = socket.connected_count()
+    await peer.connect(await socket.bind(f"inproc://{id(peer)}"))
+    await soon(socket.wait_connected(count + 1))
+
+
+async def idle():
+    """Let the event loop pass on whatever can move between `inproc://` sockets."""
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+def numbered(count):
+    return [[b"topic", b"%d" % number] for number in range(count)]
+
+
+@asynccontextmanager
+async def forwarding(*sockets):
+    """Run a proxy, and cancel it at the end of the block."""
+    running = Proxy(*sockets)
+    task = asyncio.create_task(running.run())
+    try:
+        yield running
+    finally:
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
 
 
 async def test_requests_and_replies_pass_through_a_broker() -> None:
@@ -86,26 +118,186 @@ async def test_a_paused_proxy_keeps_messages_waiting() -> None:
         await soon(task)
 
 
-async def test_a_cancelled_proxy_counts_what_it_could_not_forward() -> None:
-    async with Pull() as front, Push() as back, Push() as source:
-        await source.connect(await front.bind("inproc://in"))
+async def test_a_pause_also_holds_the_message_that_the_proxy_was_waiting_for() -> None:
+    async with Pull() as front, Push() as back, Push() as source, Pull() as sink:
+        await join(source, front)
+        await join(sink, back)
+        async with forwarding(front, back) as running:
+            await idle()
+            running.pause()
+            await source.send(b"x")
+            await idle()
+            assert not sink.can_receive
+            running.resume()
+            assert await soon(sink.recv()) == b"x"
+
+
+@pytest.mark.parametrize("peer_info", [False, True])
+@pytest.mark.parametrize("room", [0, 7])
+async def test_a_cancelled_proxy_leaves_in_the_source_what_it_could_not_forward(room, peer_info) -> None:
+    async with Pull(peer_info=peer_info) as front, Push(sndhwm=5) as back, Push() as source:
+        await join(source, front)
+        sink = Pull(rcvhwm=2)
+        if room:
+            await join(sink, back)
+        await source.send_many(numbered(20))
+        async with forwarding(front, back) as running:
+            await idle()
+        forwarded = running.statistics().backend_sent[0] // 2
+        assert forwarded == room
+        async with sink:
+            arrived = [await soon(sink.recv_multipart()) for _ in range(forwarded)]
+        left = [await soon(front.recv_multipart()) for _ in range(20 - forwarded)]
+        assert arrived + left == numbered(20)
+        assert running.statistics().lost == 0
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_restarted_proxies_deliver_everything_once_and_in_order(seed) -> None:
+    random = Random(seed)
+    messages = [
+        [
+            b"sink",
+            *(random.randbytes(random.choice([0, 9, 300, 20_000])) for _ in range(random.randint(1, 3))),
+        ]
+        for _ in range(150)
+    ]
+    marks = {"sndhwm": random.choice([1, 10, 1000]), "sndhwm_bytes": 50_000}
+    back, sink = [
+        (Push(**marks), Pull(rcvhwm=3)),
+        (Router(router_mandatory=True, **marks), Dealer(routing_id=b"sink", rcvhwm=3)),
+        (Pub(xpub_nodrop=True, **marks), Sub(rcvhwm=3)),
+    ][seed % 3]
+    async with Pull() as front, Push() as source, back, sink:
+        await join(source, front)
+        await join(sink, back)
+        if isinstance(sink, Sub):
+            sink.subscribe(b"sink")
+            await soon(back.wait_subscribed(b"sink"))
+        await source.send_many(messages)
+        arrived = []
+        while len(arrived) < len(messages):
+            async with forwarding(front, back):
+                count = min(random.randint(1, 30), len(messages) - len(arrived))
+                arrived += [await soon(sink.recv_multipart()) for _ in range(count)]
+        assert arrived == [message[1:] if isinstance(back, Router) else message for message in messages]
+
+
+async def test_a_batch_is_dealt_round_robin() -> None:
+    async with Pull() as front, Push() as back, Push() as source, Pull() as first, Pull() as second:
+        await join(source, front)
+        await join(first, back)
+        await join(second, back)
+        await source.send_many(numbered(100))
+        async with forwarding(front, back):
+            assert [await soon(first.recv_multipart()) for _ in range(50)] == numbered(100)[::2]
+            assert [await soon(second.recv_multipart()) for _ in range(50)] == numbered(100)[1::2]
+
+
+async def test_a_new_worker_gets_what_a_full_one_has_no_room_for() -> None:
+    async with Pull() as front, Push(sndhwm=5, linger=0) as back, Push() as source, Pull(rcvhwm=2) as stuck:
+        await join(source, front)
+        await join(stuck, back)
+        await source.send_many(numbered(20))
+        async with forwarding(front, back), Pull() as fresh:
+            await idle()
+            await join(fresh, back)
+            assert [await soon(fresh.recv_multipart()) for _ in range(13)] == numbered(20)[7:]
+
+
+async def test_a_backlog_does_not_hold_up_the_other_direction() -> None:
+    unlimited = {"sndhwm": 0, "rcvhwm": 0}
+    async with (
+        Pair(**unlimited) as front,
+        Pair(**unlimited) as back,
+        Pair(**unlimited) as left,
+        Pair(**unlimited) as right,
+    ):
+        await join(left, front)
+        await join(right, back)
+        await left.send_many([b"x"] * 20_000)
+        await right.send(b"reply")
+        await idle()
+        async with forwarding(front, back) as running:
+            assert await soon(left.recv()) == b"reply"
+            assert running.statistics().backend_sent[0] < 20_000
+
+
+async def test_a_backlog_does_not_overrun_a_subscriber_in_the_same_loop() -> None:
+    async with Pull() as front, Pub(sndhwm=10) as back, Push() as source, Sub(rcvhwm=10) as sink:
+        await join(source, front)
+        await join(sink, back)
+        sink.subscribe()
+        await soon(back.wait_subscribed())
+        await source.send_many(numbered(500))
+        async with forwarding(front, back), asyncio.timeout(30):
+            assert [await sink.recv_multipart() for _ in range(500)] == numbered(500)
+
+
+async def test_no_message_overtakes_its_copy() -> None:
+    async with (
+        Pull() as front,
+        Push() as back,
+        Push() as source,
+        Pull() as sink,
+        Push(sndhwm=3) as capture,
+        Pull(rcvhwm=1) as seen,
+    ):
+        await join(source, front)
+        await join(sink, back)
+        await join(seen, capture)
+        await source.send_many(numbered(20))
+        async with forwarding(front, back, capture) as running:
+            await idle()
+            assert running.statistics().backend_sent[0] == 2 * 4
+            assert [await soon(seen.recv_multipart()) for _ in range(20)] == numbered(20)
+            assert [await soon(sink.recv_multipart()) for _ in range(20)] == numbered(20)
+
+
+async def test_a_rejected_message_is_counted_and_a_restart_gets_past_it() -> None:
+    async with (
+        Pull() as front,
+        Router(router_mandatory=True) as back,
+        Push() as source,
+        Dealer(routing_id=b"here") as sink,
+    ):
+        await join(source, front)
+        await join(sink, back)
+        await source.send_many([[b"here", b"1"], [b"gone", b"2"], [b"here", b"3"]])
         running = Proxy(front, back)
-        task = asyncio.create_task(running.run())
-        await source.send(b"x")
-        for _ in range(5):
-            await asyncio.sleep(0)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        with pytest.raises(NoRoute):
+            await soon(running.run())
         assert running.statistics().lost == 1
+        async with forwarding(front, back):
+            assert [await soon(sink.recv()) for _ in range(2)] == [b"1", b"3"]
 
 
-async def test_closing_a_socket_ends_the_proxy() -> None:
+async def test_a_stray_frame_from_a_worker_does_not_end_a_broker() -> None:
+    async with Router() as front, Dealer() as back, Dealer(routing_id=b"c") as client, Dealer() as worker:
+        await join(client, front)
+        await join(worker, back)
+        async with forwarding(front, back):
+            await worker.send_many([b"ready", [b"c", b"reply"]])
+            assert await soon(client.recv()) == b"reply"
+        assert front.statistics().dropped == 1
+
+
+@pytest.mark.parametrize("closed", [0, 1], ids=["source", "target"])
+async def test_closing_a_socket_ends_the_proxy(closed) -> None:
     async with Pull() as front, Push() as back:
         await front.bind("inproc://in")
         task = asyncio.create_task(proxy(front, back))
-        await asyncio.sleep(0)
-        await front.close()
+        await idle()
+        await (front, back)[closed].close()
         await soon(task)
+
+
+async def test_a_proxy_refuses_sockets_that_it_cannot_use() -> None:
+    async with Rep() as rep, Router() as front, Dealer() as back, Pull() as capture:
+        with pytest.raises(UsageError, match="ROUTER in place of a REP"):
+            await soon(proxy(rep, back))
+        with pytest.raises(UsageError, match="cannot send the proxy's copies"):
+            await soon(proxy(front, back, capture))
 
 
 async def test_a_proxy_refuses_two_sockets_that_only_receive() -> None:
