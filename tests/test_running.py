@@ -88,6 +88,28 @@ except KeyboardInterrupt:
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize(
+    ("end", "status", "output"), [("covey.run(interrupt())", 130, []), ("1 / 0", 1, ["ZeroDivisionError"])]
+)
+def test_after_ctrl_c_only_other_errors_reach_a_programs_own_hook(end, status, output):
+    code = f"""
+import asyncio, atexit, contextlib, covey, signal, sys
+
+async def interrupt():
+    signal.raise_signal(signal.SIGINT)
+    await asyncio.Event().wait()
+
+atexit.register(print, "cleaned")
+sys.excepthook = lambda kind, *_: print(kind.__name__)
+with contextlib.suppress(KeyboardInterrupt):
+    covey.run(interrupt())
+{end}
+"""
+    done = run_program(code)
+    assert (done.returncode, done.stdout.split(), done.stderr) == (status, [*output, "cleaned"], "")
+
+
+@pytest.mark.integration
 def test_sigterm_does_not_replace_a_programs_own_handler_or_reach_forked_children() -> None:
     code = """
 import asyncio, covey, multiprocessing, signal, time, warnings

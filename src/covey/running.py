@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
+from types import TracebackType
 from typing import Any, TypeVar
 
 from covey.system.loops import running_loop
@@ -20,6 +21,23 @@ T = TypeVar("T")
 
 class _Interrupted(SystemExit, KeyboardInterrupt):
     """Ctrl-C. It can be caught as `KeyboardInterrupt`; if it is not, Python exits without a traceback."""
+
+
+class _ExitHook:
+    """An `excepthook` that turns an uncaught `_Interrupted` into an exit, and passes other errors to its predecessor.
+
+    Python 3.14 and later treat that class as a `KeyboardInterrupt`, and would print its traceback.
+    """
+
+    def __init__(self) -> None:
+        self._previous = sys.excepthook
+
+    def __call__(
+        self, kind: type[BaseException], error: BaseException, traceback: TracebackType | None
+    ) -> None:
+        if isinstance(error, _Interrupted):
+            raise SystemExit(error.code)
+        self._previous(kind, error, traceback)
 
 
 def run(
@@ -62,6 +80,8 @@ def run(
         except KeyboardInterrupt:
             if debug or hasattr(sys, "ps1"):  # An interactive session must not exit.
                 raise
+            if not isinstance(sys.excepthook, _ExitHook):
+                sys.excepthook = _ExitHook()
             raise _Interrupted(128 + signal.SIGINT) from None
 
 
