@@ -261,6 +261,10 @@ class Admission:
         # One that keeps failing has usually not got far enough to wait.
         return self._failures.length < MIN_STREAK and self._depth(uuid) == runner.slots
 
+    def _may_stall(self, uuid: UUID) -> bool:
+        """Whether a peer should ask before it calls. The end of another service's stall is not announced."""
+        return bool(self._blockers) or self.blocks(uuid)
+
     def _prepare_for_stall(self, but: UUID | None = None) -> None:
         self._silent_until = self._loop.time() + _FIRST_STEP
         self._warn_hopeful(but)
@@ -295,11 +299,11 @@ class Admission:
 
     def _reassure_wary(self) -> None:
         """Let callers queue again if the handler has stopped blocking. They would lose against those that do."""
-        for uuid in [uuid for uuid in self._wary.values() if not self.blocks(uuid)]:
+        for uuid in [uuid for uuid in self._wary.values() if not self._may_stall(uuid)]:
             self._report_full(uuid)
 
     def _send(self, uuid: UUID, reservation: int, slots: int, delay: float = 0.0) -> None:
-        blocks = self.blocks(uuid)
+        blocks = self._may_stall(uuid)
         if blocks:
             self._wary[uuid.int] = uuid
         else:
@@ -323,9 +327,10 @@ class Admission:
             uuid = reservation.uuid
             blocks = self.blocks(uuid)
             grants_at = self._silent_until
-            # A second call would wait behind a handler that blocks, however many slots there are. A provider that fails
-            # may only be free because it is broken. So both invite one call at a time, and the latter pauses first.
-            if blocks or self._failures.is_active:
+            always_blocks = blocks and not self._runner.has_waited
+            # A second call would wait behind a handler that never waits, however many slots there are. A provider that
+            # fails may only be free because it is broken. Both invite one call at a time, and the latter pauses first.
+            if always_blocks or self._failures.is_active:
                 if self._promises:
                     return
                 if not blocks:

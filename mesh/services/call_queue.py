@@ -99,8 +99,8 @@ class CallQueue:
         if call.candidate is not None:
             outcome = call.outcome
             self.scheduler.vacate(call, outcome)
-            if call.has_choice and isinstance(outcome, (Answer, ServiceError)):
-                self.scheduler.note_result(call.candidate, None if isinstance(outcome, Answer) else outcome)
+            if call.has_choice:
+                self._note_result(call)
             if self._calls or (call.has_choice and self.scheduler.waiting):
                 self.scheduler.wake()
         elif call.is_queued:
@@ -108,6 +108,14 @@ class CallQueue:
             first_of_its_age = bisect_left(self._calls, call.made_at, key=_MADE_AT)
             del self._calls[self._calls.index(call, first_of_its_age)]
             self.scheduler.wake()
+
+    def _note_result(self, call: AwaitedCall) -> None:
+        """Count how a call has ended, if that says something about its provider's handler."""
+        outcome = call.outcome
+        if isinstance(outcome, Answer):
+            self.scheduler.note_result(call.candidate, None)
+        elif isinstance(outcome, ServiceError) or (isinstance(outcome, TimeoutError) and not call.is_waiting):
+            self.scheduler.note_result(call.candidate, outcome)
 
     def fail_all(self, make_error: Callable[[], Exception]) -> None:
         """End the calls that have not been sent."""

@@ -99,6 +99,17 @@ class Roster(Generic[C]):
             return 0
         return window
 
+    def has_room(self, candidate: C, now: float, *, is_move: bool = False) -> bool:
+        """Whether a provider may get another call.
+
+        One call that moves from another provider may exceed the window. A caller that keeps all windows full could
+        otherwise never take a call from behind a long one.
+        """
+        window = self.window(candidate, now)
+        if is_move and window and not self.is_restricted(candidate):
+            window += 1
+        return len(candidate.running) < window
+
     def place(self, candidate: C, now: float) -> None:
         """Rank a provider again."""
         if not self.has(candidate):
@@ -142,9 +153,10 @@ class Roster(Generic[C]):
             self._count(candidate, candidate.capacity, candidate.spare_capacity)
         has_room = len(candidate.running) < window
         may_take = has_room and not is_avoided
-        may_ask = has_room and candidate.is_ready and not candidate.is_asked
+        has_room_for_move = has_room or self.has_room(candidate, now, is_move=True)
+        may_ask = has_room_for_move and candidate.is_ready and not candidate.is_asked
         self.takers.put(candidate, self._rank_as_taker(candidate, now) if may_take else None)
-        self.askable.put(candidate, _rank_for_asking(candidate) if may_ask else None)
+        self.askable.put(candidate, _rank_for_asking(candidate, has_room=has_room) if may_ask else None)
         if not candidate.is_ready:
             self.unknown.put(candidate, (_OPEN,) if candidate.connect_until == inf else None)
         else:
@@ -202,8 +214,10 @@ class Roster(Generic[C]):
                 self.place(candidate, now)
 
 
-def _rank_for_asking(candidate: Candidate) -> Rank:
+def _rank_for_asking(candidate: Candidate, *, has_room: bool) -> Rank:
     calls = len(candidate.running)
+    if not has_room:
+        return (_OCCUPIED, calls)
     if calls < candidate.capacity:
         return (_OPEN if candidate.load is Load.OPEN and not candidate.is_evasive else _UNCERTAIN, calls)
     # While a large answer travels, its slot is free already. At a provider that blocks, only a reservation can queue.

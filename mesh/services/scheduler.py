@@ -4,10 +4,10 @@ Keeping workers busy comes first, and the order of waiting second:
 
 1. A call goes at once to the least loaded provider that is *open*: one that has not reported that its slots are taken.
 2. If none is open, the call goes to the least loaded of the others, and waits there.
-3. A provider gets at most twice its capacity in calls, or its capacity in jobs, and the rest wait at the caller; only
-   a sole provider gets all calls.
-4. A provider whose handler blocks its event loop could not return a call, so it gets one only after a grant, which
-   it sends unasked with an answer that leaves it idle.
+3. A provider gets at most twice its capacity in calls, and one more that moves by rule 8, or its capacity in jobs. The
+   rest wait at the caller; only a sole provider gets all calls.
+4. A provider that *blocks* could not return a call, so it gets one only after a grant, which it sends unasked with an
+   answer that leaves it idle.
 5. While calls wait, the caller leaves reservations at other providers, at more of them for each that has no slot.
 6. A provider grants a free slot to its oldest reservation, and after a few round trips to the next, but gives it to
    whichever call arrives first.
@@ -17,7 +17,18 @@ Keeping workers busy comes first, and the order of waiting second:
 9. A call is sent again only after its provider has returned it, so it runs at most once, and each move makes it wait
    longer before the next, so it cannot starve.
 10. A provider that keeps failing while others do not gets only an occasional trial, and one that fails several
-    callers in a row pauses between its grants, and returns a new caller's first call meanwhile.
+    callers in a row pauses between its grants, and returns a new caller's first call meanwhile. For its caller, the
+    timeout of a call that was not waiting is a failure too.
+
+A provider *blocks* if its handler may keep the event loop for longer than it takes to move a call, which is 20 ms plus
+three round trips (`Admission.blocks`). Either of two observations shows that:
+
+- One step of the handler has taken that long. This is forgotten over several hundred calls. If the handler also waits,
+  all free slots are granted, but a caller asks each such provider only for an even share of its calls.
+- The handler has never waited for anything, and its calls are not short. This is forgotten over about a hundred short
+  calls. Such a provider grants one slot at a time.
+
+A handler that blocks stalls its whole node. The node's other services then tell their callers to ask first too.
 """
 
 from __future__ import annotations
@@ -26,7 +37,7 @@ import asyncio
 import os
 from collections import OrderedDict, deque
 from collections.abc import Callable
-from math import inf
+from math import ceil, inf
 from typing import Any, Final, Generic, Protocol, TypeVar
 from uuid import UUID
 
@@ -486,12 +497,21 @@ class Scheduler(Generic[C]):
         message = Reserve(
             candidate.reservation,
             self.service,
-            slots=min(max(1, len(backlog) + len(self.waiting)), candidate.capacity, MAX_CAPACITY),
+            slots=min(max(1, self._wanted_slots(candidate)), candidate.capacity, MAX_CAPACITY),
             waited=waited,
             timeout=min(backlog.longest_timeout, MAX_TIMEOUT),
             is_overdue=self._reserved[candidate],
         )
         self._sender.send(candidate.peer.uuid, message)
+
+    def _wanted_slots(self, candidate: C) -> int:
+        """Return how many slots to ask for. A provider that blocks returns no call, so it gets only an even share."""
+        demand = len(self._backlog) + len(self.waiting)
+        if candidate.load is not Load.BLOCKING:
+            return demand
+        sent = self.roster.capacity - self.roster.room
+        share = ceil((demand + sent) / len(self.candidates))
+        return min(demand, share - len(candidate.running))
 
     def _release(self, candidate: C) -> None:
         """End the reservation at a provider, and return the slots that it has granted."""
@@ -520,7 +540,7 @@ class Scheduler(Generic[C]):
     def _use_grants(self, now: float) -> None:
         while self._targets:
             target = self._targets.popleft()
-            if self._has_room(target, now) and self._backlog.has_call_for(target):
+            if self._may_move_to(target, now) and self._backlog.has_call_for(target):
                 self._send_granted(target, now)
         for candidate in list(self._granted):
             while candidate.granted and self._use_slot(candidate, now):
@@ -529,25 +549,27 @@ class Scheduler(Generic[C]):
 
     def _use_slot(self, candidate: C, now: float) -> bool:
         """Send or recall a call for a slot or a turn that a provider has granted; return False if none needs it."""
-        if not self._has_room(candidate, now):
+        if not self._may_move_to(candidate, now):
             return False
+        has_room = self.roster.has_room(candidate, now)
         is_turn = candidate.grant_delay > 0
         has_unsent = self._backlog.has_call_for(candidate) and (not is_turn or candidate.spare_capacity > 0)
         oldest = next((call for call in self.waiting if call.candidate is not candidate), None)
         if oldest is not None:
             is_overdue = now - oldest.sent_at > self._patience * 2**oldest.moves + 2 * candidate.grant_delay
-            if is_overdue or not (has_unsent or is_turn):
+            if is_overdue or (has_room and not (has_unsent or is_turn)):
                 del self.waiting[oldest]
                 oldest.target = candidate
                 self._caller.use_vacancy(candidate.peer, self.service)
                 self._caller.recall(oldest)
                 return True
-        if has_unsent:
-            self._send_granted(candidate, now)
-        return has_unsent
+        if not (has_room and has_unsent):
+            return False
+        self._send_granted(candidate, now)
+        return True
 
-    def _has_room(self, candidate: C, now: float) -> bool:
-        if not self.roster.has(candidate) or len(candidate.running) >= self.roster.window(candidate, now):
+    def _may_move_to(self, candidate: C, now: float) -> bool:
+        if not (self.roster.has(candidate) and self.roster.has_room(candidate, now, is_move=True)):
             return False
         return self._caller.can_send(candidate.peer, self.service)
 

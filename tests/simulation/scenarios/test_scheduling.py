@@ -705,6 +705,78 @@ async def test_a_call_leaves_a_long_one_even_if_no_provider_is_ever_idle(world):
     await asyncio.gather(*occupying)
 
 
+@pytest.mark.parametrize("limit", [1, 3])
+@simulated
+async def test_a_call_leaves_a_long_one_even_if_its_own_caller_fills_the_other_providers(world, limit):
+    cluster, other, caller = await start(world, 3, 2, limit=limit)
+    occupying = [cluster.occupy(other, cluster.workers[0], 10) for _ in range(limit)]
+    await asyncio.sleep(0.1)
+    calls, longest_wait = await saturate(cluster, [caller] * 10 * limit, 0.2, duration=8)
+    assert longest_wait < LONG
+    assert calls * 0.2 / 8 / (2 * limit) > 0.95
+    await asyncio.gather(*occupying)
+
+
+def remember_block(worker, seconds):
+    """Let a provider's runner know of a blocking step. It cannot time one, because a simulated step takes no time."""
+    (serving,) = worker.node._runtime._dispatcher.provider._admissions
+    serving._runner.peak_step = seconds
+
+
+@simulated
+async def test_an_async_handler_keeps_its_slots_after_one_slow_step(world):
+    cluster, caller = await start(world, 2, 1, limit=8, latency=0.02)
+    for worker in cluster.workers:
+        await cluster.occupy(caller, worker, 0.05)
+        remember_block(worker, 2)
+    began = world.now
+    await asyncio.gather(*[cluster.ask(caller, seconds=0.05) for _ in range(160)])
+    assert world.now - began < 2
+
+
+@simulated
+async def test_handlers_that_wait_and_then_block_share_a_batch_evenly(world):
+    cluster, caller = await start(world, 4, 1, limit=8)
+    for worker in cluster.workers:
+        remember_block(worker, 2)
+        await cluster.occupy(caller, worker, 0.05)
+    names = await asyncio.gather(*[cluster.ask(caller, seconds=0.5) for _ in range(8)])
+    assert sorted(Counter(names).values()) == [2] * 4
+
+
+@pytest.mark.parametrize("way", ["call", "stream"])
+@simulated
+async def test_a_provider_that_hangs_gets_only_trials(world, caplog, way):
+    async def hang(call):
+        await asyncio.Event().wait()
+
+    cluster, caller = await start(world, 2, 1)
+    hung = await world.host("hung", cluster.lan).start_node("hung")
+    await hung.enter(hung.call(hung.node.serve, "work", hang, drain=0))
+    await caller.run(caller.node.wait_for_service("work", 3))
+    timeouts = 0
+    for _ in range(90):
+        try:
+            await cluster.ask(caller, way, 0.01, timeout=1)
+        except covey.CallTimeout:
+            timeouts += 1
+    assert 3 <= timeouts <= 10
+    assert "worker 'hung' of service 'work' has failed" in caplog.text
+
+
+@simulated
+async def test_calls_that_time_out_while_they_wait_do_not_count_against_a_provider(world):
+    cluster, other, caller = await start(world, 2, 2)
+    occupying = [cluster.occupy(other, worker, LONG) for worker in cluster.workers]
+    await asyncio.sleep(0.1)
+    for _ in range(8):
+        with pytest.raises(covey.CallTimeout):
+            await cluster.ask(caller, timeout=0.3)
+    (scheduler,) = caller.node._runtime._dispatcher.caller.schedulers
+    assert not any(map(scheduler.roster.guard.has_failed, scheduler.candidates.values()))
+    await asyncio.gather(*occupying)
+
+
 @simulated
 async def test_map_starts_jobs_only_as_fast_as_their_answers_arrive(world):
     lan, started, arrived, outstanding = world.link(bandwidth=1_000_000), Counter(), Counter(), []
@@ -834,6 +906,30 @@ async def test_calls_pass_over_a_provider_that_another_service_stalls(world, blo
     await rendering
     await asyncio.sleep(2)
     assert await shares_of_a_loop(cluster, caller, 60) == pytest.approx([20] * 3, abs=2)
+
+
+@simulated
+async def test_an_occasional_call_finds_the_node_that_no_other_service_stalls(world):
+    async def render(call):
+        time.sleep(call.value)  # noqa: ASYNC251
+        await asyncio.sleep(0)
+
+    def render_on(workers, seconds):
+        calls = [other.run(other.node.call("render", seconds, peer=one.node.name)) for one in workers]
+        return asyncio.gather(*calls)
+
+    cluster, other, caller = await start(world, 3, 2)
+    for worker in cluster.workers:
+        await worker.enter(worker.call(worker.node.serve, "render", render, limit=1))
+        await cluster.occupy(caller, worker, 0.05)
+    chance = random.Random(1)
+    for _ in range(8):
+        await render_on(cluster.workers, 0.3)
+        rendering = render_on(chance.sample(cluster.workers, 2), 1.5)
+        await asyncio.sleep(0.5)
+        await asyncio.wait_for(cluster.ask(caller, seconds=0.05), 0.05 + SOON)
+        await rendering
+        await asyncio.sleep(0.5)
 
 
 @pytest.mark.parametrize("is_read", [True, False])
@@ -1103,8 +1199,10 @@ async def test_providers_that_reject_bad_requests_keep_getting_good_ones(world, 
     callers = await start_judges(world, 0, 1)
     requests = [-1] * 100 + [1] * 100
     if bad == "half":
+        requests *= 2  # In a shorter run, one chance streak of failures decides a provider's share.
         random.Random(1).shuffle(requests)
+    share = requests.count(1) / 5
     began = world.now
     answers = await call_in_turn(callers, requests)
-    assert world.now - began < 1.2 * 100 * 0.2 / 5
-    assert min(Counter(answers).values()) >= 15
+    assert world.now - began < 1.2 * share * 0.2
+    assert min(Counter(answers).values()) >= 0.75 * share
