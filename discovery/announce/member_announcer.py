@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from binascii import crc32
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -75,10 +75,22 @@ class MemberAnnouncer(Announcer):
         self._members = sealing
         self._refused = refused
         self._keys: BoundedTable[UUID, bytes] = BoundedTable(_MAX_KEYS)
+        self._refused_nodes: BoundedTable[UUID, None] = BoundedTable(_MAX_KEYS)
+        """The nodes whose latest certificate was refused. They are still queried, because they may get a new one."""
         self._brief = b""
         self._progress_at = -inf
         """When a queried node last gave a slow answer."""
         self._is_overloaded = False
+
+    def being_verified(self) -> list[UUID]:
+        """Return the nodes that are about to prove their presence, without those that would be refused."""
+        return [uuid for uuid in super().being_verified() if uuid not in self._refused_nodes]
+
+    def unverified(self) -> Iterator[tuple[UUID, Challenge]]:
+        """Yield the queries to the nodes that have announced themselves, without those that would be refused."""
+        for uuid, challenge in super().unverified():
+            if uuid not in self._refused_nodes:
+                yield uuid, challenge
 
     # -- sending
 
@@ -199,8 +211,11 @@ class MemberAnnouncer(Announcer):
             raise ProtocolError("a whole advertisement was broadcast")
         reason = self._members.refusal_of(key, certificate)
         if reason:
+            self._refused_nodes[notice.uuid] = None
             self._refused(place.host or "a seed", reason)
             return
+        if certificate is not None:
+            self._refused_nodes.pop(notice.uuid, None)
         self._keys[notice.uuid] = key
         if sender is not None:
             self._handle_notice(notice, place, now)

@@ -310,7 +310,11 @@ class Completeness:
         if peers and not missing:
             return self._expects_unlisted(now)
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
-        if self.missing_members.has_unverified() or self._sources.is_pending:
+        # That wait is too long for a seed once a member has answered, and for a neighbour while members are held.
+        knows_mesh = bool(peers) and self._census.has_arrived
+        awaits_seed = self._sources.is_pending and not knows_mesh
+        awaits_neighbour = self.missing_members.has_unverified() and not (knows_mesh and self._hold.is_active)
+        if awaits_seed or awaits_neighbour:
             return now < self._deadlines.started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if missing:
             return now < self._deadlines.required_members() or self._is_informant_entering()

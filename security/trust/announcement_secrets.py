@@ -47,9 +47,10 @@ _MAX_UNREADABLE = 32
 _UNREADABLE_LIFETIME = 15.0
 """Seconds for which such a datagram counts. Nothing authenticates it, so it must not delay new nodes for good. Members
 that really have a newer list are heard far more often, even in a large mesh."""
-_MAX_LISTS_AHEAD = 64
 _MIN_SIGHTINGS = 3
-"""A missed list is inferred if it is not too far ahead of ours, and enough of those datagrams refer to it."""
+"""A missed list is inferred if this many of those datagrams refer to it."""
+_MAX_LISTS_AHEAD = 64
+"""Fewer datagrams suffice for a list that is at most this far ahead of ours, which one in a thousand is by chance."""
 _NUMBER_SIZE = 2
 _RANDOM_SIZE = 22
 
@@ -140,27 +141,24 @@ class EpochKeys:
             return self._key(number)
         if nonce not in self._unreadable:  # A stored record may be read again and again.
             self._unreadable[nonce] = number, self._clock()
-            if self._is_plausible(number):
-                self.on_rumour()
+            self.on_rumour()
         return None
 
     def missing(self) -> int:
         """Return the number of a newer list that members use here and that we lack; 0 for none.
 
         Datagrams from another mesh decode to random list numbers, so a number counts only if it is seen repeatedly,
-        or if no datagram has another one. A short program cannot wait for repetitions.
+        or if it is near ours and no datagram has another one. A short program cannot wait for repetitions.
         """
         since = self._clock() - _UNREADABLE_LIFETIME
         recent = [number for number, heard_at in self._unreadable.values() if heard_at > since]
-        numbers = Counter(filter(self._is_plausible, recent))
+        numbers = Counter(number for number in recent if number > self.newest)
         if not numbers:
             return 0
         commonest, count = numbers.most_common(1)[0]
-        needed = min(_MIN_SIGHTINGS, len(recent))
+        is_near = commonest <= self.newest + _MAX_LISTS_AHEAD
+        needed = min(_MIN_SIGHTINGS, len(recent)) if is_near else _MIN_SIGHTINGS
         return commonest if count >= needed else 0
-
-    def _is_plausible(self, number: int) -> bool:
-        return self.newest < number <= self.newest + _MAX_LISTS_AHEAD
 
     def is_behind(self, nonce: bytes) -> bool:
         """Whether the sender of this nonce has an older list, and so may be unable to read our announcements."""

@@ -127,6 +127,17 @@ def test_a_missed_list_is_inferred_from_announcements() -> None:
     assert revoked.missing() == 0
 
 
+def test_a_distant_list_is_inferred_only_from_three_announcements() -> None:
+    revoked, member = keys(2), keys(5)
+    member.sealing_number = 900
+    member._keys[900] = b""
+    inferred = []
+    for _ in range(3):
+        revoked.opening_key(member.sealing_key(os.urandom)[0])
+        inferred.append(revoked.missing())
+    assert inferred == [0, 0, 900]
+
+
 def test_a_rumour_expires_although_its_datagram_is_read_again() -> None:
     now = 0.0
     member = keys(2, lambda: now)

@@ -1,6 +1,7 @@
 """A new node whose folder lacks a revocation exchanges nothing with the revoked member, if an informed one is near."""
 
 import asyncio
+import time
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 
@@ -527,6 +528,75 @@ async def test_a_false_rumour_of_a_list_delays_new_nodes_only_for_a_while(world,
     assert await time_to_first_peer(lab) > 3
     await asyncio.sleep(15)
     assert await time_to_first_peer(lab) < 0.2
+
+
+def enroll_for_ten_seconds(lab, name):
+    lab.security._authority.member(name, seconds=10)
+    lab.hosts[name] = lab.world.host(name, lab.link)
+
+
+@simulated
+async def test_a_member_with_an_expired_certificate_holds_no_peer(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    enroll_for_ten_seconds(lab, "forgotten")
+    for _ in range(3):
+        await lab.start_node("forgotten")
+    await asyncio.sleep(15)
+    for _ in range(40):
+        assert await time_to_first_peer(lab) < 0.5
+        await asyncio.sleep(0.37)
+
+
+@simulated
+async def test_a_member_with_an_expired_certificate_does_not_blame_the_network(world, tmp_path, caplog):
+    lab = await Lab(world, tmp_path).start()
+    enroll_for_ten_seconds(lab, "forgotten")
+    forgotten = await lab.start_node("forgotten")
+    lab.server.run(publish(lab.server.node))
+    forgotten.run(subscribe(forgotten.node, set()))
+    await asyncio.sleep(120)
+    assert "expired" in caplog.text
+    assert "MTU" not in caplog.text
+
+
+@pytest.mark.parametrize("way", ["get", "subscribe"])
+@pytest.mark.parametrize("silent_for", [0.1, 10])
+@simulated
+async def test_a_silent_seed_and_a_stopped_member_together_hold_peers_for_3_s(
+    world, tmp_path, way, silent_for
+):
+    lab = await Lab(world, tmp_path).start()
+    lab.server.run(keep_own_topic(lab.server.node))
+    lab.stolen.stop()
+    seed = world.host("seed", lab.link)
+    world.drop(lambda _, host: host is seed)
+    await asyncio.sleep(silent_for)
+    started = world.now
+    cron = await lab.start_node("cron", seeds=[seed.address])
+
+    async def read():
+        if way == "get":
+            return (await cron.node.get("t/"))[0]
+        async with cron.node.subscribe("t/") as messages:
+            return await anext(messages)
+
+    assert (await cron.run(read())).value == "server"
+    assert world.now - started < 3.5
+
+
+@pytest.mark.parametrize("lists", [1, 70])
+@simulated
+async def test_a_revoked_member_is_not_believed_however_many_lists_it_lacks(world, tmp_path, lists):
+    lab = await Lab(world, tmp_path).start()
+    await lab.stolen.exit()
+    for _ in range(lists):
+        lab.security._authority.issuer.confirm(int(time.time()))
+    await lab.revoke()
+    stolen = await lab.start_node("stolen")
+    for member in (lab.server, stolen):
+        member.run(keep_own_topic(member.node))
+    await asyncio.sleep(8)
+    assert await values_despite_busy_server(lab, 1) == {"server"}
 
 
 @pytest.mark.parametrize("is_connected", [False, True])
