@@ -37,6 +37,14 @@ def test_the_traffic_benchmark_runs_every_program() -> None:
 
 
 @pytest.mark.lan
+@pytest.mark.needs("zmq")
+def test_the_benchmark_of_patterns_runs_every_case() -> None:
+    heading, _, *rows = table_of("patterns", "--smoke", "--rounds=1", "--default-hwm")
+    assert heading[1:] == ["pyzmq on libzmq", "pyzmq on covey", "`covey.blocking`", "covey with asyncio"]
+    assert [sum("(" in cell for cell in row) for row in rows] == [3, 3, 2, 3, 2, 2, 3, 3, 3]
+
+
+@pytest.mark.lan
 @pytest.mark.needs("nats")
 def test_the_benchmark_of_busy_workers_runs_both_programs() -> None:
     rows = table_of("busy_workers", "--workers=2", "--callers=2", "--seconds=0.3")[2:]

@@ -19,7 +19,7 @@ from covey import timers
 
 from .spec import BLOCKING, PYZMQ, WorkerSpec
 
-_CLASSES = {"xpub": "XPub"}
+_CLASSES = {"xpub": "XPub", "xsub": "XSub"}
 """Class names that are not simply the capitalized socket type."""
 
 

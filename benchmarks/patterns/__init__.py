@@ -1,0 +1,1 @@
+"""The usual ZeroMQ patterns on covey and on libzmq."""
