@@ -5,19 +5,23 @@ from __future__ import annotations
 import asyncio
 import hmac
 import os
-from collections.abc import Awaitable, Callable, Mapping
+import re
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from inspect import isawaitable
 from pathlib import Path
 
 from covey.errors import KeyFileError
 from covey.logs import get_logger
 from covey.marks import built_in
-from covey.security.curve.certificate import load_public_key
+from covey.security.curve.certificate import SECRET_SUFFIX, load_public_key
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
 from covey.security.z85 import encode_z85
 
 _log = get_logger(__name__)
 _MAX_CERTIFICATES = 100_000
+_CERTIFICATE_ENDINGS = (".key", ".cert", ".pub", ".key_secret", ".cert_secret")
+_SET_ASIDE_ENDINGS = ("~", "#", ".revoked", ".disabled", ".bak", ".old", ".orig")
+_CONTINUED_NAME = re.compile(r"\.(key|cert)[^a-z0-9]")
 _Verdict = bool | str | AuthenticationReply | None
 
 
@@ -57,7 +61,9 @@ class CertificateDirectory:
     The directory is checked whenever a peer connects, and reloaded if it has changed.
 
     Args:
-        path: the directory. Files that are not certificates are ignored.
+        path: the directory. Files that are not certificates are ignored. So are renamed certificates and editors'
+            copies: names that continue after `.key` or `.cert`, as `alice.key.revoked` does, or end with `~`, `#`,
+            `.revoked`, `.disabled`, `.bak`, `.old` or `.orig`.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -94,19 +100,42 @@ class CertificateDirectory:
     def _files(self) -> list[tuple[os.DirEntry[str], os.stat_result]]:
         try:
             with os.scandir(self._path) as entries:
-                files = [(entry, entry.stat()) for entry in entries if entry.is_file()]
+                by_name = {entry.name: entry for entry in entries if entry.is_file()}
+                files = [(by_name[name], by_name[name].stat()) for name in _names_in_use(by_name)]
         except OSError as error:
             _log.warning("cannot read the certificate directory: %s", error)
             return []
         return files[:_MAX_CERTIFICATES]
 
 
+def _names_in_use(names: Collection[str]) -> list[str]:
+    """Return the file names whose keys are accepted."""
+    set_aside = {name for name in names if _is_set_aside(name)}
+
+    def has_revoked_half(name: str) -> bool:
+        # A secret certificate contains the public key too, and would undo the renaming of the public one.
+        public = name.removesuffix(SECRET_SUFFIX)
+        if public in names:
+            return False
+        return any(other.startswith(public) and not other.startswith(name) for other in set_aside)
+
+    return [name for name in names if name not in set_aside and not has_revoked_half(name)]
+
+
+def _is_set_aside(name: str) -> bool:
+    """Return whether a file name is that of a certificate that was renamed, or of an editor's copy."""
+    name = name.lower()
+    if name.endswith(_CERTIFICATE_ENDINGS):
+        return False
+    return name.endswith(_SET_ASIDE_ENDINGS) or _CONTINUED_NAME.search(name) is not None
+
+
 class Asking:
     """Delegates the decision to a function, which receives the request and may be a coroutine function.
 
     Args:
-        function: returns False or None to refuse the peer, and True or its user id to accept it. An
-            `AuthenticationReply` is passed on unchanged.
+        function: returns False, None or an empty string to refuse the peer, and True or its user id to accept it.
+            An `AuthenticationReply` is passed on unchanged.
     """
 
     def __init__(self, function: Callable[[AuthenticationRequest], _Verdict | Awaitable[_Verdict]]) -> None:
@@ -118,8 +147,8 @@ class Asking:
         verdict = await answer if isawaitable(answer) else answer
         if isinstance(verdict, AuthenticationReply):  # Even a refusal is truthy.
             return verdict
+        if not verdict:  # A failed lookup gives None or an empty string, which must not admit anybody.
+            return _refused("refused")
         if isinstance(verdict, str):
             return AuthenticationReply(200, "OK", user_id=verdict)
-        if not verdict:  # A failed lookup or a missing `return` gives None, which must not admit anybody.
-            return _refused("refused")
         return AuthenticationReply(200, "OK")

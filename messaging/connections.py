@@ -19,7 +19,7 @@ from covey import timers
 from covey.errors import CoveyError, HandshakeFailed, SocketClosed
 from covey.security.mechanism import Security
 from covey.security.null import Null
-from covey.transports.authentication import with_authenticator
+from covey.transports.authentication import HandlerPolicy, with_authenticator
 from covey.transports.connector import Backoff, Connector, jitter
 from covey.transports.link import AppearedReport, LinkReport, LinkSettings, LostReport, MalformedReport
 from covey.transports.memory import shared_buffer
@@ -85,7 +85,7 @@ class Connections:
         self.tasks = TaskSet()
         self.changed = WaitQueue()
         self.closed = False
-        self._needs_handler = False
+        self._zap_policy = HandlerPolicy()
         self.dropped = 0
         self.missed = 0
         self._handshakes_failed = 0
@@ -236,23 +236,23 @@ class Connections:
     def _with_zap_handler(self, security: Security) -> Security:
         """Return `security` with the ZAP handler as its authenticator, if one is needed and no other is set.
 
-        Once a socket has used a handler, it always needs one: when the handler is gone, every peer is refused. A server
-        with a `zap_domain` needs one from the start. As in libzmq, NULL needs one only with a `zap_domain`, and only if
-        there is a handler or `zap_enforce_domain` is set.
+        Unlike in libzmq, a server with a `zap_domain` needs the handler even without `zap_enforce_domain`.
         """
         socket = self.socket
         is_null = security.mechanism == "NULL"
-        needs_domain = is_null or socket.zap_enforce_domain
-        checks_peers = is_null or security.as_server
+        has_domain = bool(socket.zap_domain)
+        checks_peers = has_domain if is_null else security.as_server
         if security.authenticator is not None or not checks_peers:
-            return security
-        if needs_domain and not socket.zap_domain:
             return security
         from covey.transports.zap import ask_handler, handler_is_bound
 
-        has_domain = bool(socket.zap_domain) and not is_null
-        self._needs_handler |= handler_is_bound() or socket.zap_enforce_domain or has_domain
-        return with_authenticator(security, ask_handler) if self._needs_handler else security
+        needs_handler = self._zap_policy.is_needed(
+            security.mechanism,
+            has_domain=has_domain,
+            enforces_domain=socket.zap_enforce_domain or (has_domain and not is_null),
+            is_bound=handler_is_bound(),
+        )
+        return with_authenticator(security, ask_handler) if needs_handler else security
 
     # -- link events ----------------------------------------------------------------------------------------
 

@@ -20,6 +20,32 @@ Spawner = Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
 _log = get_logger(__name__)
 
 
+class HandlerPolicy:
+    """Decides whether the peers of one socket need the consent of a ZAP handler.
+
+    As in libzmq, it is needed while there is a handler, but for NULL only with a domain.
+    Unlike in libzmq, a socket that has needed it once always does, so that a handler's end admits nobody.
+    """
+
+    def __init__(self) -> None:
+        self._was_needed = False
+
+    def is_needed(self, mechanism: str, *, has_domain: bool, enforces_domain: bool, is_bound: bool) -> bool:
+        """Return whether a new connection needs consent.
+
+        Args:
+            mechanism: the connection's, such as CURVE.
+            has_domain: whether the socket has a ZAP domain.
+            enforces_domain: whether the domain alone decides, regardless of `is_bound`.
+            is_bound: whether there is a handler.
+        """
+        needs_domain = mechanism == "NULL" or enforces_domain
+        if needs_domain and not has_domain:
+            return False
+        self._was_needed |= is_bound or enforces_domain
+        return self._was_needed
+
+
 def with_authenticator(security: Security, authenticator: Authenticator) -> Security:
     """Return a copy of `security` that uses `authenticator`."""
     import copy  # It takes long to import, and few sockets need it.
@@ -59,8 +85,8 @@ def authenticate_peer(
     except Exception:
         on_verdict(_report_failure(address))
         return
-    if isinstance(reply, AuthenticationReply):
-        on_verdict(reply)
+    if not isinstance(reply, Awaitable):
+        on_verdict(_checked(reply, address))
     else:
         timeout = settings.connection.handshake_timeout
         task = spawn(_await_verdict(reply, timeout, address, on_verdict), f"authenticate {address}")
@@ -78,12 +104,25 @@ async def _await_verdict(
     """Wait for a verdict, bounded by the handshake timeout."""
     try:
         async with timers.timeout(timeout or None):
-            verdict = await reply
+            verdict = _checked(await reply, address)
     except TimeoutError:
         verdict = AuthenticationReply(500, "the authenticator did not answer")
     except Exception:
         verdict = _report_failure(address)
     on_verdict(verdict)
+
+
+def _checked(reply: object, address: str) -> AuthenticationReply:
+    """Return an authenticator's reply, or a refusal if it has returned something else."""
+    if isinstance(reply, AuthenticationReply):
+        return reply
+    _log.error(
+        "the authenticator returned a %s instead of an AuthenticationReply, so %s is refused; "
+        "wrap a function that returns True, False or a user id in covey.Asking",
+        type(reply).__name__,
+        address,
+    )
+    return AuthenticationReply(500, "the authenticator failed")
 
 
 def _report_failure(address: str) -> AuthenticationReply:

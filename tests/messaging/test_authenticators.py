@@ -20,6 +20,7 @@ from covey.security.curve.security import CurveClient, CurveServer
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
 from covey.security.null import Null
 from covey.security.plain import PlainClient, PlainServer
+from covey.security.z85 import decode_z85
 from tests.messaging.helpers import soon
 
 
@@ -62,6 +63,53 @@ async def test_certificates_are_reloaded_when_they_change(tmp_path: Path) -> Non
         assert "unknown key" in await outcome(pull, CurveClient(ann, server.public))
 
 
+async def _accepts(folder: Path, keys: CurveKeys) -> bool:
+    reply = await CertificateDirectory(folder)(AuthenticationRequest("CURVE", (decode_z85(keys.public),)))
+    return reply.status == 200
+
+
+@pytest.mark.parametrize("keeps_secret", [False, True], ids=["alone", "next to its secret"])
+@pytest.mark.parametrize(
+    ("name", "is_loaded"),
+    [
+        *(
+            (name, True)
+            for name in ("ann", "ann.cert", "ann.txt", "ann.key.pub", "ann.keynes", "ann.old.key")
+        ),
+        *((f"ann.key{ending}", False) for ending in (".revoked", "~", ".bak", ".~1~", "-old", ".2026-01-01")),
+    ],
+)
+async def test_a_certificate_that_was_set_aside_admits_nobody(
+    tmp_path: Path, name: str, is_loaded: bool, keeps_secret: bool
+) -> None:
+    ann = CurveKeys.generate()
+    await asyncio.to_thread(ann.save, tmp_path / "ann.key")
+    await asyncio.to_thread((tmp_path / "ann.key").rename, tmp_path / name)
+    if not keeps_secret:
+        await asyncio.to_thread((tmp_path / "ann.key_secret").unlink)
+    assert await _accepts(tmp_path, ann) == is_loaded
+
+
+async def test_a_secret_certificate_alone_admits_its_owner(tmp_path: Path) -> None:
+    ann = CurveKeys.generate()
+    await asyncio.to_thread(ann.save, tmp_path / "ann.key")
+    await asyncio.to_thread((tmp_path / "ann.key").rename, tmp_path / "ann.key_secret~")
+    assert await _accepts(tmp_path, ann)
+
+
+async def _refuses(_: AuthenticationRequest) -> bool:
+    return False
+
+
+@pytest.mark.parametrize("function", [_refuses, lambda _: True, lambda _: None, lambda _: "ann"])
+async def test_an_authenticator_that_returns_no_reply_is_told_about_asking(
+    function: Callable[..., Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    async with bound(Null(function)) as pull:
+        assert await outcome(pull, None) == "refused: NULL: refused, 500 the authenticator failed"
+    assert "covey.Asking" in caplog.text
+
+
 async def _later(request: AuthenticationRequest) -> str:
     await asyncio.sleep(0)
     return f"from {request.address} in {request.domain}"
@@ -73,6 +121,7 @@ async def _later(request: AuthenticationRequest) -> str:
         (lambda _: True, ""),
         (lambda _: False, "refused: NULL: refused, 400 refused"),
         (lambda _: None, "refused: NULL: refused, 400 refused"),
+        (lambda _: "", "refused: NULL: refused, 400 refused"),
         (lambda _: 0, "refused: NULL: refused, 400 refused"),
         (lambda _: AuthenticationReply(400, "no"), "refused: NULL: refused, 400 no"),
         (_later, "from 127.0.0.1 in lab"),
