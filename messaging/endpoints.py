@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket as system
 from collections.abc import Awaitable, Callable, Sequence
 from errno import ENOENT
 from functools import partial
@@ -111,14 +112,15 @@ class Endpoints:
         if skips_repeats and self._connects_to(canonical):
             return
         self._socket.check_proxy()
+        security = checked_security(security) or self._connections.security
         named = None
         if names is not None:
             from .named_peers import NamedPeers
 
-            named = NamedPeers(self._connections, canonical)
+            named = NamedPeers(self._connections, canonical, security)
             await named.follow(names, self._node)
         pipe = self._connections.new_pipe(canonical, connecting=True)
-        pipe.security = checked_security(security) or self._connections.security
+        pipe.security = security
         dialer: Dialer
         if named is not None:
             dialer = named.dialer(pipe)
@@ -177,7 +179,7 @@ class Endpoints:
     async def _listen(self, endpoint: str) -> list[Binding]:
         transport = stream_transport(endpoint)
         listening = await transport.listen(endpoint, self._socket.stream_options())
-        return [*self._accept(listening, transport, listening[0].endpoint, self._connections.security)]
+        return [*self._acceptor(transport, listening[0].endpoint, self._connections.security)(listening)]
 
     async def _bind_directly(self, transport: LinkTransport, endpoint: str) -> list[Binding]:
         def new_owner() -> Pipe:
@@ -189,29 +191,33 @@ class Endpoints:
     async def _bind_to_name(self, names: NameService, endpoint: str) -> list[Binding]:
         canonical = names.check(endpoint, for_bind=True)
         offer = await names.offer(canonical, self._socket.socket_type, self._node, self._connections.recheck)
+        if offer.security is not None:
+            from .named_peers import warn_of_ignored_authenticator
+
+            warn_of_ignored_authenticator(self._connections, canonical, self._connections.security)
         self._connections.guards[canonical, False] = lambda _pipe, peer: offer.permits(peer.user_id)
         transport = stream_transport(offer.listening[0].endpoint)
-
-        def accept(listening: Sequence[ListeningSocket]) -> list[Listener]:
-            return self._accept(listening, transport, canonical, offer.security, offer.listener_id)
-
+        accept = self._acceptor(transport, canonical, offer.security, offer.listener_id)
         return [_NamedBinding(canonical, offer, accept)]
 
-    def _accept(
-        self,
-        listening: Sequence[ListeningSocket],
-        transport: StreamTransport,
-        endpoint: str,
-        security: Security | None,
-        listener_id: bytes = b"",
-    ) -> list[Listener]:
-        """Start accepting connections on listening sockets."""
+    def _acceptor(
+        self, transport: StreamTransport, endpoint: str, security: Security | None, listener_id: bytes = b""
+    ) -> Callable[[Sequence[ListeningSocket]], list[Listener]]:
+        """Return a function that starts accepting connections on listening sockets, with the current filter."""
+        accept = self._connections.acceptor(transport, endpoint, security, listener_id)
+        accept_filter = self._socket.accept_filter
 
         def failed(error: OSError) -> None:
             self._connections.monitor.emit(socket_events.AcceptFailed(endpoint, str(error)))
 
-        accept = self._connections.acceptor(transport, endpoint, security, listener_id)
-        return [Listener(sock, accept, failed) for sock in listening]
+        def accepted(sock: system.socket) -> bool:
+            if accept_filter is None or accept_filter(sock):
+                return accept(sock)
+            failed(PermissionError(f"a filter refuses {transport.peer_address(sock)}"))
+            sock.close()
+            return False
+
+        return lambda listening: [Listener(sock, accepted, failed) for sock in listening]
 
     # -- multicast ----------------------------------------------------------------------------------------
 

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from covey.logs import get_logger
+from covey.security.mechanism import Security
 from covey.transports.connector import Connector
 from covey.transports.names import BoundSocket, NameService
 
@@ -21,6 +23,20 @@ _MAX_RETRY_DELAY = 10.0
 """Bounds of the retry delay, in seconds, for an announced socket that does not answer while others do."""
 _SOCKET_GONE = "the bound socket is gone"
 
+_log = get_logger(__name__)
+
+
+def warn_of_ignored_authenticator(connections: Connections, endpoint: str, security: Security | None) -> None:
+    """Warn if `security`, which a protected mesh replaces with its own, would have refused some peers."""
+    pipe = connections.new_pipe(endpoint, connecting=False)
+    pipe.security = security
+    if connections.link_settings(pipe).security.authenticator is not None:
+        _log.warning(
+            "%s ignores the socket's authenticator, because the mesh is protected and decides who may connect; "
+            "limit the members' certificates, or use a tcp:// endpoint",
+            endpoint,
+        )
+
 
 class NamedPeers:
     """The connections of one socket to one name.
@@ -28,10 +44,12 @@ class NamedPeers:
     Args:
         connections: the connecting socket's connections, to which new pipes are added.
         endpoint: the name, as an endpoint.
+        security: that of the connections, unless the mesh has its own.
     """
 
-    def __init__(self, connections: Connections, endpoint: str) -> None:
+    def __init__(self, connections: Connections, endpoint: str, security: Security | None) -> None:
         self.endpoint = endpoint
+        self.security = security
         self.connections = connections
         self.dialers: dict[Pipe, NamedDialer] = {}
         self._loop = asyncio.get_running_loop()
@@ -40,6 +58,7 @@ class NamedPeers:
         self._retry_delays: dict[str, float] = {}
         self._stop_following: Callable[[], None] = lambda: None
         self._is_scheduled = False
+        self._has_checked_security = False
 
     async def follow(self, service: NameService, node: object) -> None:
         """Start watching for bound sockets.
@@ -60,6 +79,9 @@ class NamedPeers:
         """Replace the list of bound sockets, skipping those of incompatible types."""
         types = self.connections.socket.peer_types
         self._bound = {target.key: target for target in bound if target.socket_type in types}
+        if not self._has_checked_security and any(target.security for target in self._bound.values()):
+            self._has_checked_security = True
+            warn_of_ignored_authenticator(self.connections, self.endpoint, self.security)
         self.connections.recheck()
         self.schedule_assignment()
 
@@ -191,7 +213,7 @@ class NamedDialer:
             self._connector = None
         self.target = target
         if target is not None:
-            self.pipe.security = target.security
+            self.pipe.security = target.security or self._peers.security
             self.pipe.listener_id = target.listener_id
             self._connector = self._peers.connections.connector(
                 target.endpoint, self.pipe, lambda error, delay: self._peers.may_retry(self, error, delay)

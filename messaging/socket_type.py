@@ -42,6 +42,8 @@ class SocketType(SocketOptions):
 
     shares_port: tuple[bytes, Callable[[system.socket], None]] | None = None
     """The first bytes of non-ZMTP connections on this port and the function that handles them, or None."""
+    accept_filter: Callable[[system.socket], bool] | None = None
+    """Returns whether to accept a connection, for the endpoints that are bound from now on; None to accept all."""
     encode_messages: Callable[[Sequence[Message]], list[bytes]] = staticmethod(encode_messages)
 
     # -- how it connects ----------------------------------------------------------------------------------

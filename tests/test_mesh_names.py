@@ -246,3 +246,36 @@ def test_pyzmq_programs_meet_by_name_in_the_mesh_of_the_environment(tmp_path: Pa
     with ask, answer:
         assert ask.communicate(timeout=60)[0] == "HELLO\n"
         assert answer.wait(timeout=60) == 0
+
+
+@pytest.mark.parametrize("call", ["bind", "connect"])
+@pytest.mark.parametrize("has_allow_list", [False, True])
+async def test_an_allow_list_that_a_protected_mesh_ignores_causes_a_warning(
+    mesh: Mesh, call: str, has_allow_list: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = await mesh.node("only")
+    nobody = covey.Asking(lambda _: False) if has_allow_list else None
+    security = covey.CurveServer(covey.CurveKeys.generate(), authenticator=nobody)
+    async with covey.Pull(node=node, security=security) as pull, covey.Push(node=node) as push:
+        binding, connecting = (pull, push) if call == "bind" else (push, pull)
+        await binding.bind("mesh://jobs")
+        await connecting.connect("mesh://jobs")
+        await push.send(b"job")
+        assert await pull.recv() == b"job"
+    assert caplog.text.count("mesh://jobs ignores the socket's authenticator") == has_allow_list
+
+
+async def test_an_open_mesh_uses_the_security_of_the_socket_and_of_the_call(
+    mesh: Mesh, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = await mesh.node("only", secret=None)
+    security = covey.PlainServer(covey.Passwords({"ann": "word"}))
+    async with (
+        covey.Pull(node=node, security=security, peer_info=True) as pull,
+        covey.Push(node=node) as push,
+    ):
+        await pull.bind("mesh://jobs")
+        await push.connect("mesh://jobs", security=covey.PlainClient("ann", "word"))
+        await push.send(b"job")
+        assert (await pull.recv_message()).user_id == "ann"
+    assert "ignores" not in caplog.text
