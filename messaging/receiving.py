@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from covey.errors import MultipartMessage, SocketClosed, UsageError, WouldBlock
 from covey.marks import fast_path, role
 from covey.transports.link import Message
+from covey.transports.zmtp.events import PeerProperties
 
 from .pipe import Pipe, ReceivedMessage, Tagged
 from .socket import Socket
@@ -38,6 +39,7 @@ class Receiver(Socket, Generic[Item]):
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
         self._ready: deque[Any] = deque()  # taken from the inboxes, in the order of delivery
+        self._senders: list[PeerProperties | None] = []  # of the last messages that were added to `_ready`
         self._readable: deque[Pipe] = deque()  # pipes whose inbox is not empty
         self._readers = WaitQueue()
 
@@ -104,6 +106,15 @@ class Receiver(Socket, Generic[Item]):
         if not self._ready:
             self._refill_or_raise()
         return self._take_message()
+
+    def last_sender(self, read_ahead: int = 0) -> PeerProperties | None:
+        """Return who sent the last received message, without the cost of `peer_info`; None if that is not known.
+
+        Args:
+            read_ahead: the number of later messages that the caller has already taken.
+        """
+        position = len(self._ready) + read_ahead + 1
+        return self._senders[-position] if position <= len(self._senders) else None
 
     def _check_peer_info(self) -> None:
         if not self.peer_info:
@@ -240,10 +251,14 @@ class Receiver(Socket, Generic[Item]):
             return
         if self.conflates():
             pipe = readable.popleft()  # Take only one, because newer messages may replace the others.
+            if not self._ready:
+                self._senders.clear()
+            self._senders.append(pipe.properties)
             self._ready.append(pipe.inbox.popleft())
             pipe.inbox_consumed()
         elif len(readable) == 1:
             pipe = readable.popleft()
+            self._senders[:] = [pipe.properties] * len(pipe.inbox)
             # This bypasses the slow `__setattr__`.
             pipe.inbox, self.__dict__["_ready"] = self._ready, pipe.inbox
             pipe.inbox_consumed()
@@ -268,6 +283,7 @@ class Receiver(Socket, Generic[Item]):
             self._unchecked = deque()
         self._unchecked.extend(self._ready)
         self._ready.clear()
+        self._senders.clear()
 
     def is_wanted(self, message: Any) -> bool:
         """Return whether the application may still receive a message that has arrived."""
@@ -288,20 +304,26 @@ class Receiver(Socket, Generic[Item]):
             self._unchecked = deque()  # The rest of the inboxes must be checked, too.
 
     def _wanted_among(self, entries: deque[Any]) -> deque[Any]:
-        return deque(
+        wanted = deque(
             entry for entry in entries if self.is_wanted(entry.entry if type(entry) is Tagged else entry)
         )
+        if len(wanted) < len(entries):
+            self._senders.clear()
+        return wanted
 
     def _interleave(self) -> None:
         """Take one message from each peer round-robin, so that no peer waits behind another's queue."""
         readable = self._readable
         append = self._ready.append
+        senders = self._senders
+        senders.clear()
         touched = list(readable)
         for _ in range(_FAIR_ROUNDS * len(touched)):
             if not readable:
                 break
             pipe = readable.popleft()
             append(pipe.inbox.popleft())
+            senders.append(pipe.properties)
             if pipe.inbox:
                 readable.append(pipe)
         for pipe in touched:

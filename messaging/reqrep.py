@@ -146,6 +146,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         if type(body) is bytes:
             assert self._pending_peer is not None
             self._pending_peer.received += 1
+            self._senders[:] = (self._pending_peer.properties,)
             state = self.__dict__
             state["_pending_peer"] = None
             state["_waiting"] = False
@@ -309,6 +310,7 @@ class Rep(_Lockstep):
         if type(body) is bytes:
             pipe = next(iter(self._pipes))
             pipe.received += 1
+            self._senders[:] = (pipe.properties,)
             self.__dict__["_request"] = _Request(pipe, [b""], [body])
         return body
 
