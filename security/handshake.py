@@ -83,6 +83,7 @@ class CommandHandshake(Mechanism):
                 self._send(encode_error(str(status)))
             refused = AuthenticationFailed(f"{self.name}: refused, {reply.status} {reply.text}".rstrip())
             refused.verdict = reply.text
+            refused.status = reply.status
             raise refused
         self.state = MechanismState.EXCHANGING
         self.user_id = reply.user_id

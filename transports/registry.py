@@ -39,6 +39,7 @@ NAME_SCHEMES = {
 }
 """Schemes whose addresses are names of sockets."""
 
+_INTERNAL_STREAM_SCHEMES = {"socketpair": ("covey.transports.socket_pairs", "SocketPairTransport")}
 _STREAM_GROUP_SCHEMES = {"tipc": ("covey.transports.tipc.multicast", "TipcGroupTransport")}
 
 
@@ -92,10 +93,11 @@ def stream_transport(endpoint: str) -> StreamTransport:
         EndpointError: the scheme is missing or is not a stream transport.
     """
     scheme, _ = split_endpoint(endpoint)
-    if scheme not in STREAM_SCHEMES:
+    found = STREAM_SCHEMES.get(scheme) or _INTERNAL_STREAM_SCHEMES.get(scheme)
+    if found is None:
         known = ", ".join(
             f"{name}://" for name in (*STREAM_SCHEMES, *LINK_SCHEMES, *GROUP_SCHEMES, *NAME_SCHEMES)
         )
         reason = f"unknown transport {scheme!r}; use one of {known}"
         raise EndpointError(endpoint, reason, EPROTONOSUPPORT)
-    return cast("StreamTransport", _load(*STREAM_SCHEMES[scheme]))
+    return cast("StreamTransport", _load(*found))

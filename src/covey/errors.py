@@ -320,6 +320,8 @@ class AuthenticationFailed(RemoteError):
 
     verdict: str = ""
     """The authenticator's reason."""
+    status: int = 400
+    """The status of its reply."""
 
 
 class PeerRefused(RemoteError):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from covey.system import unix_sockets
-from covey.system.unix_sockets import peer_process, private_endpoint, private_name
+from covey.system.unix_sockets import peer_process, private_name
 from tests.marks import linux_only, not_on_windows
 
 
@@ -40,7 +40,5 @@ def test_macos_reports_user_and_group_separately_from_the_process(
 @linux_only("it compares Linux with other systems")
 def test_only_linux_has_abstract_names(monkeypatch: pytest.MonkeyPatch) -> None:
     assert private_name("covey-x") == b"\0covey-x"
-    assert private_endpoint("covey-x") == "ipc://@covey-x"
     monkeypatch.setattr(unix_sockets, "HAS_ABSTRACT_NAMES", False)
     assert os.path.isabs(private_name("covey-x"))
-    assert private_endpoint("covey-x") == f"ipc://{private_name('covey-x')}"

@@ -61,6 +61,13 @@ class ContextState:
         self._changed = threading.Condition()
         self.all[self.number] = self
 
+    def socket_defaults(self) -> dict[str, int]:
+        """Return the options of covey's sockets that follow from those of the context."""
+        defaults: dict[str, int] = {"ipv6": bool(self.options[_IPV6])}
+        if not self.options[_BLOCKY]:
+            defaults["linger"] = 0
+        return defaults
+
     def add(self, socket: ContextSocket) -> None:
         """Add a socket.
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import errno
-import hashlib
 import itertools
-import os
 import sys
 from collections import deque
 from functools import partial
@@ -23,10 +21,11 @@ from covey.blocking.loop import Loop
 from covey.blocking.socket import CAN_SEND, BlockingSocket
 from covey.errors import WouldBlock
 from covey.security.null import Null
-from covey.system.unix_sockets import private_endpoint
+from covey.transports import socket_pairs
 from covey.transports.zmtp.events import PeerProperties
 
 from .context import ContextState
+from .filters import AcceptFilters
 from .security import Credentials
 
 _CLASSES = {
@@ -64,7 +63,7 @@ class Core(BlockingSocket[Any]):
         number: identifies the socket, as an address does in C.
         kind: its `SocketType`.
         credentials: its options for CURVE and PLAIN.
-        peer: properties of the last message's sender, if an authenticator is in use.
+        filters: its options that limit who may connect.
         parts: for each thread, the frames of its incomplete message to send.
         unread_frames: frames of the last received message that the program has not read yet.
         ignored_options: values of options that covey does not use.
@@ -80,7 +79,8 @@ class Core(BlockingSocket[Any]):
         context_state.add(self)
         try:
             node = sys.modules[__package__].mesh_node
-            super().__init__(Loop(), _CLASSES[SocketType(kind)], reconnect_ivl_max=0, node=node)
+            options = context_state.socket_defaults()
+            super().__init__(Loop(), _CLASSES[SocketType(kind)], reconnect_ivl_max=0, node=node, **options)
         except OSError as error:
             context_state.remove(self)
             raise ZMQError(error.errno) from None
@@ -89,13 +89,15 @@ class Core(BlockingSocket[Any]):
         self.kind = kind
         self.number = next(_numbers)
         self.credentials = Credentials(context_state)
+        self.filters = AcceptFilters()
         self.unread_frames: deque[bytes] = deque()
         self.ignored_options: dict[int, Any] = {}
         self.last_endpoint = ""
         self.receive_timeout = -1
         self.send_timeout = -1
         self.is_closed = False
-        self.peer: dict[str, str] = {}
+        self._tagged_sender: PeerProperties | None = None
+        self._described: tuple[PeerProperties | None, dict[str, str]] = None, {}
         self._is_local = False
         self.parts: dict[int, list[bytes]] = {}
         self._resolved: dict[str, str] = {}
@@ -148,8 +150,17 @@ class Core(BlockingSocket[Any]):
         if not self.socket.peer_info:
             return self.receive(timeout)
         message = self.receive_message(timeout)
-        self.peer = _properties(message.peer) if message.peer is not None else {}
+        self._tagged_sender = message.peer
         return message.frames
+
+    @property
+    def peer(self) -> dict[str, str]:
+        """The properties of the last message's sender."""
+        has_authenticator = self.socket.peer_info
+        sender = self._tagged_sender if has_authenticator else self.socket.last_sender(len(self.received))
+        if sender is not self._described[0]:
+            self._described = sender, _properties(sender, has_authenticator)
+        return self._described[1]
 
     def track(self) -> Event:
         """Return an event that is set when the kernel has accepted all messages sent so far."""
@@ -180,13 +191,13 @@ class Core(BlockingSocket[Any]):
     def local(self, endpoint: str) -> str:
         """Translate an endpoint from the program into the one that covey uses.
 
-        `inproc://` becomes a private endpoint in the kernel, as the sockets may belong to different event loops.
+        `inproc://` becomes a pair of sockets in the kernel, as the sockets may belong to different event loops.
         """
         if not endpoint.startswith(_INPROC):
             return endpoint
         self._is_local = True
-        name = hashlib.sha256(endpoint.encode()).hexdigest()[:32]
-        return private_endpoint(f"covey-{os.getpid()}-{self.context_state.number}-{name}")
+        name = endpoint.removeprefix(_INPROC)
+        return f"{socket_pairs.SCHEME}{self.context_state.number}/{name}"
 
     def bind(self, endpoint: str) -> None:
         """Listen on an endpoint."""
@@ -230,6 +241,7 @@ class Core(BlockingSocket[Any]):
         is_inproc = endpoint.startswith(_INPROC)  # libzmq ignores security options there.
         security = Null() if is_inproc else self.credentials.security(self.socket)
         self.socket.use_security(security)
+        self.socket.accept_filter = None if is_inproc else self.filters.accepts
         if security.authenticator is not None:
             self.socket.peer_info = True
 
@@ -263,15 +275,17 @@ class Core(BlockingSocket[Any]):
         self.close(linger, lambda: self.context_state.remove(self))
 
 
-def _properties(peer: PeerProperties) -> dict[str, str]:
-    """Return the peer's properties that libzmq provides."""
-    return {
-        **{name: value.decode("latin-1") for name, value in peer.metadata.items()},
-        "Socket-Type": peer.socket_type,
-        "Identity": peer.identity.decode("latin-1"),
-        "Peer-Address": peer.address.rpartition(":")[0].strip("[]"),
-        "User-Id": peer.user_id,
-    }
+def _properties(peer: PeerProperties | None, has_authenticator: bool) -> dict[str, str]:
+    """Return the peer's properties that libzmq provides. It has none for `inproc://` and multicast."""
+    if peer is None or not peer.address or peer.everybody:
+        return {}
+    properties = {name: value.decode("latin-1") for name, value in peer.metadata.items()}
+    properties["Socket-Type"] = peer.socket_type
+    properties["Identity"] = peer.identity.decode("latin-1")
+    properties.pop("User-Id", None)  # The peer may have sent one itself.
+    if has_authenticator:
+        properties["User-Id"] = peer.user_id
+    return properties
 
 
 def _seconds(milliseconds: int) -> float | None:

@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 
 from zmq.constants import Event, SocketType
 
-from covey.errors import CoveyError
+from covey.errors import AuthenticationFailed, CoveyError, PeerRefused
 from covey.messaging import events
 
 if TYPE_CHECKING:
@@ -32,6 +32,19 @@ _EVENT_NUMBERS: Final = {
     events.Retried: Event.CONNECT_RETRIED,
     events.Unbound: Event.CLOSED,
 }
+_REFUSALS: Final = ("300", "400", "500")
+"""The texts of an ERROR command that libzmq takes for the status of a ZAP reply."""
+
+
+def _translate(event: events.SocketEvent) -> tuple[int, int]:
+    """Return the number and the value of libzmq's event; the number is 0 if it has no such event."""
+    error = event.error if isinstance(event, events.HandshakeFailure) else None
+    if isinstance(error, AuthenticationFailed):
+        return Event.HANDSHAKE_FAILED_AUTH, error.status
+    if isinstance(error, PeerRefused) and error.reason in _REFUSALS:
+        return Event.HANDSHAKE_FAILED_AUTH, int(error.reason)
+    value = round(1000 * event.delay) if isinstance(event, events.Retried) else 0
+    return _EVENT_NUMBERS.get(type(event), 0), value
 
 
 class Monitor:
@@ -59,9 +72,8 @@ class Monitor:
             monitor._wanted = 0
 
     def _on_event(self, event: events.SocketEvent) -> None:
-        number = _EVENT_NUMBERS.get(type(event), 0)
+        number, value = _translate(event)
         if number & self._wanted:
-            value = round(1000 * event.delay) if isinstance(event, events.Retried) else 0
             self._report(number, value, event.endpoint)
 
     def _report(self, number: int, value: int, endpoint: str) -> None:

@@ -14,15 +14,11 @@ from covey.errors import OptionError
 from covey.options import Option, OptionHolder
 
 from .core import Core
+from .filters import FILTER_OPTIONS
 from .integers import as_c_int
 
 _IGNORED_OPTIONS: Final[dict[int, Any]] = {
     SocketOption.AFFINITY: 0,
-    SocketOption.TCP_ACCEPT_FILTER: b"",
-    SocketOption.IPC_FILTER_PID: 0,
-    SocketOption.IPC_FILTER_UID: 0,
-    SocketOption.IPC_FILTER_GID: 0,
-    SocketOption.ZAP_ENFORCE_DOMAIN: 0,
     SocketOption.LOOPBACK_FASTPATH: 0,
     SocketOption.IN_BATCH_SIZE: 8192,
     SocketOption.OUT_BATCH_SIZE: 8192,
@@ -62,6 +58,13 @@ def set_option(core: Core, number: int, value: Any) -> None:
             core.credentials[number] = value
         except ValueError:
             raise ZMQError(errno.EINVAL) from None
+    elif number == SocketOption.ZAP_ENFORCE_DOMAIN:
+        core.credentials.enforces_domain = bool(value)
+    elif number in FILTER_OPTIONS:
+        try:
+            core.filters = core.filters.extended(number, value)
+        except ValueError as error:
+            raise OptionError(SocketOption(number).name, str(error)) from None
     elif number in _IGNORED_OPTIONS:
         core.ignored_options[number] = value
     else:
@@ -141,6 +144,12 @@ def get_option(core: Core, number: int) -> Any:
     return value
 
 
+def _topics_count(core: Core) -> Any:
+    if not hasattr(core.socket, "topics_count"):
+        raise ZMQError(errno.EINVAL)
+    return core.socket.topics_count
+
+
 _COMPUTED: Final[dict[int, Callable[[Core], Any]]] = {
     SocketOption.EVENTS: lambda core: core.poll_events(),
     SocketOption.FD: lambda core: core.fileno(),
@@ -150,5 +159,6 @@ _COMPUTED: Final[dict[int, Callable[[Core], Any]]] = {
     SocketOption.IPV4ONLY: lambda core: int(not core.socket.ipv6),
     SocketOption.MECHANISM: lambda core: int(core.credentials.mechanism),
     SocketOption.THREAD_SAFE: lambda _: 0,
-    SocketOption.TOPICS_COUNT: lambda core: core.socket.topics_count,
+    SocketOption.TOPICS_COUNT: _topics_count,
+    SocketOption.ZAP_ENFORCE_DOMAIN: lambda core: int(core.credentials.enforces_domain),
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from zmq.constants import SecurityMechanism, SocketOption
@@ -13,7 +14,7 @@ from covey.security.mechanism import AuthenticationReply, AuthenticationRequest,
 from covey.security.null import Null
 from covey.security.sodium import public_key_of
 from covey.security.z85 import decode_z85
-from covey.transports.authentication import with_authenticator
+from covey.transports.authentication import HandlerPolicy, with_authenticator
 from covey.transports.zap import ZAP_ENDPOINT, _read_reply
 
 if TYPE_CHECKING:
@@ -36,12 +37,15 @@ class Credentials:
 
     Attributes:
         mechanism: the current value of `zmq.MECHANISM`.
+        enforces_domain: the current value of `zmq.ZAP_ENFORCE_DOMAIN`.
     """
 
     def __init__(self, context_state: ContextState) -> None:
         self._context_state = context_state
         self._values = dict(_DEFAULTS)
+        self._policy = HandlerPolicy()
         self.mechanism = SecurityMechanism.NULL
+        self.enforces_domain = False
 
     def __contains__(self, option: int) -> bool:
         return option in self._values
@@ -68,11 +72,13 @@ class Credentials:
     def security(self, socket: Any) -> Security:
         """Return covey's security object for new connections of a socket."""
         values = self._values
+        # As in libzmq, an endpoint keeps the options that the socket had when it was bound or connected.
+        authenticate = partial(self._authenticate, socket.zap_domain, self.enforces_domain)
         if self.mechanism == SecurityMechanism.CURVE:
             secret = decode_z85(values[SocketOption.CURVE_SECRETKEY])
             keys = CurveKeys(public_key_of(secret), secret)
             if values[SocketOption.CURVE_SERVER]:
-                return covey.CurveServer(keys, authenticator=self._authenticate)
+                return covey.CurveServer(keys, authenticator=authenticate)
             server_key = values[SocketOption.CURVE_SERVERKEY].decode()
             try:
                 return covey.CurveClient(keys, server_key)
@@ -80,24 +86,36 @@ class Credentials:
                 return covey.CurveClient(keys, CurveKeys.generate().public)
         if self.mechanism == SecurityMechanism.PLAIN:
             if values[SocketOption.PLAIN_SERVER]:
-                return covey.PlainServer(authenticator=self._authenticate)
+                return covey.PlainServer(authenticator=authenticate)
             user = values[SocketOption.PLAIN_USERNAME]
             password = values[SocketOption.PLAIN_PASSWORD]
             return covey.PlainClient(user.decode(), password.decode())
-        return with_authenticator(Null(), self._authenticate) if socket.zap_domain else Null()
+        return with_authenticator(Null(), authenticate) if socket.zap_domain else Null()
 
-    async def _authenticate(self, request: AuthenticationRequest) -> AuthenticationReply:
-        """Consult the context's ZAP handler; without one, accept every peer."""
+    async def _authenticate(
+        self, domain: str, enforces_domain: bool, request: AuthenticationRequest
+    ) -> AuthenticationReply:
+        """Consult the context's ZAP handler, if the peer needs its consent."""
         handler = self._context_state.bound.get(ZAP_ENDPOINT)
-        if handler is None:
+        needs_consent = self._policy.is_needed(
+            request.mechanism,
+            has_domain=bool(domain),
+            enforces_domain=enforces_domain,
+            is_bound=handler is not None,
+        )
+        # Only a handler can check a password.
+        if not needs_consent and request.mechanism != "PLAIN":
             return AuthenticationReply(200)
+        if handler is None:
+            # After a permanent failure, libzmq's clients would not try again when the handler has started.
+            return AuthenticationReply(300, "there is no ZAP handler")
         async with covey.Req(linger=0) as req:
             await req.connect(handler.local(ZAP_ENDPOINT))
             await req.send_multipart(
                 [
                     b"1.0",
                     b"1",
-                    request.domain.encode(),
+                    domain.encode(),
                     request.address.encode(),
                     request.identity,
                     request.mechanism.encode(),

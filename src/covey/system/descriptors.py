@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol, TypeVar
 
-from covey.internals import uses_select
+from covey.internals import socket_pair, uses_select
 from covey.logs import get_logger
 
 from .limits import FILE_LIMIT_REMEDY, file_limit, raise_file_limit
@@ -56,6 +56,14 @@ def closing_on_error(resource: _Closable) -> Iterator[None]:
 def create_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
     """Return a new socket, raising the open-file limit if necessary."""
     return _make_room(_allocate(lambda: socket.socket(family, kind, protocol)))
+
+
+def create_socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Return two connected, non-blocking sockets, raising the open-file limit if necessary."""
+    one, other = (_make_room(socket.socket(fileno=end.detach())) for end in _allocate(socket_pair))
+    one.setblocking(False)
+    other.setblocking(False)
+    return one, other
 
 
 def accept_socket(listening: socket.socket) -> tuple[socket.socket, Any]:

@@ -18,6 +18,8 @@ HAS_ABSTRACT_NAMES: Final = sys.platform == "linux"
 """Whether a name may begin with NUL. Such a name has no file and disappears with its socket."""
 DETECTS_BUSY_LISTENERS: Final = sys.platform == "linux"
 """Whether a listener with a full backlog is distinguishable from a missing one. Other systems refuse in both cases."""
+REPORTS_PEER_PROCESS: Final = sys.platform in ("linux", "darwin")
+"""Whether `peer_process` works."""
 MAX_PATH_LENGTH: Final = 107 if sys.platform == "linux" else 103
 """Maximum length of a name in bytes; `sun_path` has one more."""
 
@@ -50,11 +52,6 @@ def private_name(name: str) -> str | bytes:
     return os.path.join(tempfile.gettempdir(), name)
 
 
-def private_endpoint(name: str) -> str:
-    """Return the same address as an `ipc://` endpoint."""
-    return f"ipc://{os.fsdecode(private_name(name))}".replace("\0", "@")
-
-
 def close_private(sock: socket.socket) -> None:
     """Close a socket that was bound to a `private_name`, and remove its file if it has one."""
     name = sock.getsockname()
@@ -72,7 +69,28 @@ def _remove(name: str) -> None:
 def is_same_user(sock: socket.socket) -> bool:
     """Return whether the program at the other end certainly runs as this user or as root."""
     process = peer_process(sock)
-    return sys.platform != "win32" and process is not None and process[0] in (os.getuid(), 0)
+    return process is not None and is_trusted_user(process[0])
+
+
+def is_trusted_user(user: int) -> bool:
+    """Return whether a user id is that of this process or of root."""
+    return sys.platform != "win32" and user in (os.getuid(), 0)
+
+
+def report_senders(sock: socket.socket) -> None:
+    """Prepare a datagram socket for `receive_with_user`."""
+    if sys.platform == "linux":
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+
+
+def receive_with_user(sock: socket.socket, size: int) -> tuple[bytes, int | None]:
+    """Return a datagram and its sender's user id. Only Linux reports that; elsewhere, the file limits who may send."""
+    if sys.platform != "linux":
+        return sock.recv(size), None
+    # The credentials come first and fill this space, so the kernel discards any descriptors that were attached.
+    data, ancillary, _, _ = sock.recvmsg(size, socket.CMSG_LEN(_CREDENTIALS.size))
+    users = (_CREDENTIALS.unpack(raw)[1] for _, kind, raw in ancillary if kind == socket.SCM_CREDENTIALS)
+    return data, next(users, None)
 
 
 def peer_process(sock: socket.socket) -> tuple[int, int, int] | None:
