@@ -27,7 +27,7 @@ from .acceleration import accelerate
 from .endpoint import MulticastEndpoint
 from .group import GroupSender
 from .settings import sender_settings
-from .siblings import SiblingSocket
+from .siblings import UNVERIFIED, SiblingSocket
 from .sockets import open_listening_sockets, socket_address, strip_ip
 
 
@@ -38,6 +38,8 @@ def probe_receivers(sock: socket.socket, interface: Interface, receivers: Iterab
     """
     enable_error_queue(sock)
     for receiver in receivers:
+        if receiver.startswith(UNVERIFIED):
+            continue
         host, port = receiver.split()
         with suppress(OSError):
             sock.sendto(b"", socket_address(interface, host, int(port)))
@@ -107,7 +109,10 @@ class PgmSenderLink(BaseGroupLink):
     def start(self) -> None:
         """Announce the session, and notify the owner that it may send."""
         self._listen()
-        self._watcher.add_reader(self._siblings.sock.fileno(), self._on_forwarded)
+        if (
+            not self.endpoint.raw
+        ):  # Every raw socket gets all NAKs, and only a privileged program can send them.
+            self._watcher.add_reader(self._siblings.sock.fileno(), self._on_forwarded)
         self._pump()
         self._notify_ready()
 

@@ -3,6 +3,9 @@
 The kernel delivers a datagram to any one of them. Each also has a Unix socket named after its session, to which the
 others forward its NAKs. Windows has no such sockets, so on Windows each sender should have its own port.
 
+Any account can send to that socket, and senders of different accounts may share a port. So their packets count, but the
+receivers' addresses that they state do not: those could pose as other receivers, or direct probes at any host.
+
 libzmq's senders are bound to the port on every address. The kernel prefers our sockets, which are bound to one address,
 so libzmq's would never receive a NAK. NAKs for sessions that are not covey's are therefore forwarded to another
 loopback address, which only libzmq's senders receive.
@@ -17,11 +20,21 @@ from typing import Final
 from covey.system.datagrams import SPARE_LOOPBACK
 from covey.system.interfaces import interface_addresses
 from covey.system.sockets import open_socket
-from covey.system.unix_sockets import HAS_UNIX_SOCKETS, close_private, open_unix_socket, private_name
+from covey.system.unix_sockets import (
+    HAS_UNIX_SOCKETS,
+    close_private,
+    is_trusted_user,
+    open_unix_socket,
+    private_name,
+    receive_with_user,
+    report_senders,
+)
 from covey.transports.pgm.constants import HEADER_SIZE, UPSTREAM_TYPES
 
 _MAX_PACKET_SIZE: Final = 4096
 _LOOPBACK: Final = "::1"
+UNVERIFIED: Final = "unverified:"
+"""Begins the name of a receiver whose address is known only from another account."""
 
 
 def _other_address(address: str) -> str:
@@ -45,6 +58,7 @@ class SiblingSocket:
         self._foreign_address = _other_address(address)
         if HAS_UNIX_SOCKETS:
             self.sock = open_unix_socket(socket.SOCK_DGRAM)
+            report_senders(self.sock)
             self.sock.bind(self._name(tsi))
         else:
             self.sock = open_socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -89,13 +103,16 @@ class SiblingSocket:
     def receive(self) -> tuple[bytes, str] | None:
         """Return (packet, the receiver that sent it), or None if there is none."""
         try:
-            envelope = self.sock.recv(_MAX_PACKET_SIZE)
+            envelope, user = receive_with_user(self.sock, _MAX_PACKET_SIZE)
         except OSError:
             return None
         if not envelope:
             return b"", ""
         end = envelope[0] + 1
-        return envelope[end:], envelope[1:end].decode("latin-1")
+        source = envelope[1:end].decode("latin-1")
+        if user is not None and not is_trusted_user(user):
+            source = f"{UNVERIFIED}{user} {source}"
+        return envelope[end:], source
 
     def close(self) -> None:
         """Close the socket."""
