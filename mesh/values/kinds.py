@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from types import NoneType, UnionType
 from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin
@@ -73,13 +74,23 @@ def pydantic_reader(kind: Any) -> ModelReader | None:
     return ModelReader(adapter)
 
 
-def _names_pydantic(kind: Any) -> bool:
-    """Return whether a type is or contains a model, or a type or constraint that msgspec would ignore."""
+def _names_pydantic(kind: Any, aliases: tuple[Any, ...] = ()) -> bool:
+    """Return whether a type is or contains a model, or a type or constraint that msgspec would ignore.
+
+    Args:
+        kind: the type.
+        aliases: those that enclose it. An alias may refer to itself.
+    """
+    origin = origin_of(kind)
+    is_new_alias = type(origin).__name__ == "TypeAliasType" and origin not in aliases
+    with suppress(NameError):  # Its value is evaluated only now. `check_decodable` reports an undefined name.
+        if is_new_alias and _names_pydantic(origin.__value__, (*aliases, origin)):
+            return True
     cls = kind if isinstance(kind, type) else type(kind)
     package = cls.__module__.partition(".")[0]
-    if is_pydantic(origin_of(kind)) or package in _PYDANTIC_PACKAGES:
+    if is_pydantic(origin) or package in _PYDANTIC_PACKAGES:
         return True
-    return any(_names_pydantic(argument) for argument in get_args(kind))
+    return any(_names_pydantic(argument, aliases) for argument in get_args(kind))
 
 
 def _with_instance_checks(kind: Any) -> Any:

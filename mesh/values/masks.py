@@ -4,8 +4,9 @@ Messages are made from pydantic's Python dump, which keeps bytes, times and arra
 fields with serializers that run only for JSON. A model that may have one is therefore dumped both ways. The JSON
 decides what is sent, and a part of the Python dump takes its place only where the JSON shows all of that part.
 
-Times, durations and decimals are the exception. Their serializers mostly format them for display, and no rule can tell
-a format from a partial mask. They are therefore sent as values, unless their JSON has no digit.
+Times, durations and decimals are the exception. Their own serializers mostly format them for display, and no rule can
+tell a format from a partial mask. They are therefore sent as values, unless their JSON has no digit. A serializer of a
+collection or a model is never bypassed like this, because it may move an amount, or convert it along with its unit.
 """
 
 from __future__ import annotations
@@ -30,10 +31,11 @@ import msgspec
 
 from covey.logs import get_logger
 
+from .field_rules import Rule, rule_of_class
 from .iterators import replayed
-from .models import SCALAR_TYPES, is_binary, is_root_model, pydantic_fields
+from .models import is_binary, is_root_model, pydantic_fields
 from .parts import replace_parts, types_in
-from .serializers import Serializers, dump_with_hook, has_own_json, serializers_of
+from .serializers import Serializers, dump_with_hook, has_own_json, serializers_of_each
 
 _log = get_logger(__name__)
 
@@ -49,8 +51,6 @@ _NUMBERS = frozenset({int, float})
 _MSGPACK_INTEGERS = range(-(1 << 63), 1 << 64)
 _FORMATTED = (date, time, timedelta, Decimal)
 """The types that are sent as values even if their JSON shows only a part of them."""
-_LABELS = (str, int, float, UUID)
-"""The types by which a record is recognized in the JSON, because their text is the same there."""
 _DIGIT = re.compile(r"\d")
 _MAX_WARNINGS = 1024
 """How many fields are remembered. A program that creates types at run time must not keep them all alive."""
@@ -61,11 +61,22 @@ class _Field(NamedTuple):
 
     path: tuple[str, ...]
     """The names of the fields that lead to it. Each occurs once, so that a recursive model has few paths."""
-    is_parsed: bool
-    """Whether a validator may expect the form that the serializer writes."""
+    rule: Rule
+    """Its own rule, and those of the fields around it."""
 
+    @property
+    def is_literal(self) -> bool:
+        """Whether the form that a serializer gives a part must be kept, even if it is a standard form."""
+        return Rule.PARSED in self.rule or Rule.RESHAPED in self.rule
 
-_WHOLE_MODEL = _Field((), is_parsed=False)
+    def with_rule(self, rule: Rule, dumped: Any) -> _Field:
+        """Return the field with a further rule, for a value with this dump."""
+        if rule is Rule.NONE:
+            return self
+        if Rule.RESHAPED in rule and Rule.FORMATTED in rule and isinstance(dumped, _FORMATTED):
+            # The annotation may also allow a collection, as `Any` does, but the serializer has got a single value.
+            rule &= ~Rule.RESHAPED
+        return _Field(self.path, self.rule | rule)
 
 
 class Mask:
@@ -108,10 +119,10 @@ class Mask:
         Raises:
             TypeError: a serializer has made text of a part that has no JSON form.
         """
+        whole = _Field((), Rule.NONE).with_rule(rule_of_class(self._kind), self._dumped)
+        merged = self._merge(self._dumped, self._shown, whole)
         if not self._exempt:
-            return self._merge(self._dumped, self._shown, _WHOLE_MODEL)
-        checked = {key: part for key, part in self._dumped.items() if key not in self._exempt}
-        merged = self._merge(checked, self._shown, _WHOLE_MODEL)
+            return merged
         merged |= {name: self._dumped[name] for name in self._exempt}
         return {key: merged[key] for key in self._dumped if key in merged} | merged
 
@@ -123,8 +134,8 @@ class Mask:
         return {name for name in names if not self._may_mask(getattr(model, name, None))}
 
     def _may_mask(self, value: Any) -> bool:
-        serializers = serializers_of(types_in(value), self._serializers.suspects)
-        return serializers.may_mask or serializers.has_wrapper
+        found = serializers_of_each(types_in(value), self._serializers.suspects)
+        return any(serializers.may_mask or serializers.has_wrapper for serializers in found)
 
     # -- The JSON
 
@@ -236,21 +247,22 @@ class Mask:
         return shown
 
     def _align_items(self, dumped: Any, shown: list[Any], field: _Field) -> list[Any]:
-        """Return the items of a list if they are at the same places in its JSON, and otherwise None for each.
-
-        If a serializer has sorted a list, an item would otherwise get the time of another item.
-        """
+        """Return the items of a list if they are at the same places in its JSON, and otherwise None for each."""
         if not isinstance(dumped, list):
             return [None] * len(shown)
-        has_all = len(dumped) == len(shown)
-        if has_all and not _has_moved_records(dumped, shown) and not self._has_moved_items(dumped, shown):
-            return dumped
+        if len(dumped) == len(shown):
+            if Rule.RESHAPED not in field.rule or _is_same_json(self._to_json(dumped), shown):
+                return dumped
+            if any(map(_is_secret, _leaves_of(dumped))):
+                return dumped  # The encoder must get it, to refuse its asterisks.
         self._check_unmatched(_leaves_of(dumped), _leaves_of(shown), field)
         return [None] * len(shown)
 
     def _check_unmatched(self, parts: Collection[Any], shown: list[Any], field: _Field) -> None:
         """Warn if the JSON that is sent in place of these parts may have an inexact form of a time or a decimal."""
-        if field.is_parsed or not any(issubclass(kind, _FORMATTED) for kind in set(map(type, parts))):
+        if Rule.PARSED in field.rule or not any(
+            issubclass(kind, _FORMATTED) for kind in set(map(type, parts))
+        ):
             return
         unexplained = {repr(item) for item in shown if _DIGIT.search(str(item))}
         for part in parts:
@@ -259,18 +271,6 @@ class Mask:
             unexplained -= self._forms_of(part)
         if unexplained:
             _warn_of_unmatched(self._kind, field.path)
-
-    def _has_moved_items(self, dumped: list[Any], shown: list[Any]) -> bool:
-        """Return whether a list mixes times with other items, and its JSON shows an item at the place of another."""
-        if not any(issubclass(kind, _FORMATTED) for kind in set(map(type, dumped))):
-            return False
-        pairs = zip(dumped, shown, strict=True)
-        changed = [(part, item) for part, item in pairs if type(part) not in SCALAR_TYPES or part != item]
-        if all(_is_formatted(part, item) for part, item in changed):
-            return False  # All are sent as values, so their order in the JSON does not matter.
-        displaced = [(part, item) for part, item in changed if repr(item) not in self._forms_of(part)]
-        texts = {repr(item) for _, item in displaced}
-        return any(not texts.isdisjoint(self._forms_of(part)) for part, _ in displaced)
 
     def _forms_of(self, part: Any) -> set[str]:
         """Return the `repr` of each form by which a part is recognized in JSON."""
@@ -296,24 +296,25 @@ class Mask:
         keys = {key if type(key) is str else self._key_to_json(key): key for key in dumped}
         if shown.keys() <= keys.keys():
             return keys
-        if not field.is_parsed:
+        if not field.is_literal:
             keys = {form: key for key in dumped for form in _standard_forms(key)} | keys
         if self._may_have_aliases:
             keys |= {alias: key for key in dumped for alias in self._serializers.aliases.get(key, ())}
         if shown.keys() <= keys.keys() or not _are_formatted(dumped, shown):
             return keys
-        # A serializer of the keys leaves their order, but a serializer of the whole dict may sort it.
-        if self._serializers.formats_keys or self._to_json([*dumped.values()]) == [*shown.values()]:
+        if self._serializers.formats_keys:  # Such a serializer leaves their order.
             pairs = zip(shown, dumped, strict=True)
             return {text: key for text, key in pairs if self._is_sent_as_value(key, text, field)}
         return keys
 
     def _merge_dict(self, dumped: dict[Any, Any], shown: dict[str, Any], field: _Field) -> dict[Any, Any]:
         keys = self._align_keys(dumped, shown, field)
+        rules = self._serializers.rules.of_dump(dumped)
         merged = {}
         for text, item in shown.items():
             key = keys[text] if text in keys else self._merge(None, _KEY_SUFFIXES.sub("", text), field)
-            merged[key] = self._merge(dumped.get(key), item, self._field_at(key, field))
+            part = dumped.get(key)
+            merged[key] = self._merge(part, item, _field_at(key, part, rules, field))
         may_have_merged_keys = self._serializers.formats_keys and 0 < len(merged) < len(dumped)
         if may_have_merged_keys and all(isinstance(key, _FORMATTED) for key in dumped):
             _warn_of_merged_keys(self._kind, field.path)
@@ -329,23 +330,22 @@ class Mask:
             }
         return merged
 
-    def _field_at(self, key: Any, outer: _Field) -> _Field:
-        if key not in self._serializers.aliases:
-            return outer
-        path = outer.path if key in outer.path else (*outer.path, key)
-        return _Field(path, outer.is_parsed or key in self._serializers.parsed)
-
     def _is_sent_as_value(self, part: Any, shown: Any, field: _Field) -> bool:
         """Return whether a part is sent with its type, and not as its JSON. Warn if that bypasses a format."""
-        if self._shows_all(part, shown, is_parsed=field.is_parsed):
+        if self._shows_all(part, shown, field):
             return True
-        if field.is_parsed or not _is_formatted(part, shown):
+        if not _is_formatted(part, shown):
             return False
-        if not _parses_as(part, shown):
+        is_exact = _parses_as(part, shown)
+        if field.rule is not Rule.FORMATTED:
+            if not is_exact:
+                self._check_unmatched([part], [shown], field)
+            return False
+        if not is_exact:
             _warn_of_bypass(self._kind, field.path)
         return True
 
-    def _shows_all(self, part: Any, shown: Any, *, is_parsed: bool) -> bool:
+    def _shows_all(self, part: Any, shown: Any, field: _Field) -> bool:
         """Return whether `shown` is merely the JSON form of a part, so that the part can be sent with its type."""
         if part is None or type(part) is str:
             return bool(part == shown)
@@ -353,27 +353,35 @@ class Mask:
             return True
         if isinstance(part, float) and not isfinite(part):
             return shown in (None, json.dumps(part))
-        if hasattr(part, "get_secret_value"):
+        if _is_secret(part):
             return shown in (_SECRET, str(part))  # The encoder then refuses it.
-        if hasattr(part, "__array__") and hasattr(part, "tolist"):
-            # msgspec writes NaN as null, as some versions of pydantic do.
-            return msgspec.json.encode(part.tolist(), enc_hook=str) == msgspec.json.encode(shown)
+        if _is_array(part):
+            return _is_same_json(part.tolist(), shown)
         if repr(self._to_json(part)) == repr(shown):
             return True
         if isinstance(part, (date, time)) and shown == part.isoformat():
             return True
-        return not is_parsed and shown in _standard_forms(part)
+        return not field.is_literal and shown in _standard_forms(part)
 
     def _to_json(self, part: Any) -> Any:
         """Return the JSON form that a part has without a serializer, or an object that equals no JSON."""
         try:
-            return sys.modules["pydantic_core"].to_jsonable_python(part, by_alias=False, round_trip=True)
+            return sys.modules["pydantic_core"].to_jsonable_python(
+                part, by_alias=False, round_trip=True, fallback=_array_to_list
+            )
         except (TypeError, ValueError):
             return object()
 
     def _key_to_json(self, key: Any) -> Any:
         converted = self._to_json({key: None})
         return next(iter(converted)) if isinstance(converted, dict) else converted
+
+
+def _field_at(key: Any, dumped: Any, rules: dict[str, Rule], outer: _Field) -> _Field:
+    if key not in rules:
+        return outer
+    path = outer.path if key in outer.path else (*outer.path, key)
+    return _Field(path, outer.rule).with_rule(rules[key], dumped)
 
 
 def _standard_forms(part: Any) -> list[Any]:
@@ -413,27 +421,23 @@ def _are_formatted(parts: Collection[Any], shown: Collection[Any]) -> bool:
     return len(parts) == len(shown) and all(map(_is_formatted, parts, shown))
 
 
-def _has_moved_records(dumped: list[Any], shown: list[Any]) -> bool:
-    """Return whether the JSON of a list has its records in another order."""
-    if len(dumped) < 2 or not isinstance(dumped[0], (dict, list, tuple)):
-        return False
-    first = dumped[0]
-    if not isinstance(first, dict) and _NUMBERS.issuperset(map(type, first)):
-        return False  # A matrix has no times, and would be slow to search.
-    keys = first if isinstance(first, dict) else range(len(first))
-    for key in keys:
-        with suppress(LookupError, TypeError):  # The records may differ in shape.
-            before = [record[key] for record in dumped if isinstance(record[key], _LABELS)]
-            after = [record[key] for record in shown]
-            if len(before) == len(after) and before != after and _is_reordering(before, after):
-                return True
-    return False
+def _is_secret(part: Any) -> bool:
+    return hasattr(part, "get_secret_value")
 
 
-def _is_reordering(before: list[Any], after: list[Any]) -> bool:
-    old = list(map(str, before))
-    new = list(map(str, after))
-    return old != new and sorted(old) == sorted(new)
+def _is_array(part: Any) -> bool:
+    return hasattr(part, "__array__") and hasattr(part, "tolist")
+
+
+def _array_to_list(part: Any) -> Any:
+    if not _is_array(part):
+        raise TypeError(f"a {type(part).__name__} has no JSON form")
+    return part.tolist()
+
+
+def _is_same_json(plain: Any, shown: Any) -> bool:
+    # msgspec writes NaN as null, as some versions of pydantic do.
+    return msgspec.json.encode(plain, enc_hook=str) == msgspec.json.encode(shown, enc_hook=str)
 
 
 def _parses_as(part: Any, shown: Any) -> bool:
@@ -449,7 +453,7 @@ def _parses_as(part: Any, shown: Any) -> bool:
 def _warn_of_bypass(model: type, path: tuple[str, ...]) -> None:
     _log.warning(
         "%s is sent as its exact value, and not as its JSON shows it; if the JSON is meant to hide a part of the"
-        ' value, give that field a serializer with when_used="always"',
+        ' value, give that field a serializer with when_used="always"; otherwise, ignore this',
         ".".join((model.__name__, *path)),
     )
 
@@ -457,8 +461,9 @@ def _warn_of_bypass(model: type, path: tuple[str, ...]) -> None:
 @lru_cache(maxsize=_MAX_WARNINGS)
 def _warn_of_unmatched(model: type, path: tuple[str, ...]) -> None:
     _log.warning(
-        "%s is sent as its JSON shows it, and not with its exact times and decimals, because a serializer reorders,"
-        " drops or joins its items; to send the exact values, give the serializer to the items instead",
+        "%s is sent as its JSON shows it, and not with its exact times and decimals, because a serializer of a"
+        " whole collection or model writes it; to send the exact values, give the serializer to the items or fields"
+        " instead; otherwise, ignore this",
         ".".join((model.__name__, *path)),
     )
 

@@ -25,7 +25,7 @@ from .masks import Mask
 from .models import SCALAR_TYPES, derived_fields, field_aliases, is_pydantic, is_root_model, pydantic_fields
 from .parts import all_parts, replace_parts, types_in
 from .schemas import Schema, alias_of, all_fields, input_schemas, runs_application_code, schema_of, schemas_in
-from .serializers import can_watch, dump_watched, serializers_of
+from .serializers import can_watch, dump_watched, serializers_of, serializers_of_model
 
 _SEQUENCES = (list, tuple, deque)
 _CACHE_SIZE = 256
@@ -83,7 +83,7 @@ def _rewinder(model: Any) -> Callable[[], None]:
 
 
 def _dump_masked(model: Any, kinds: frozenset[type], rewind: Callable[[], None]) -> Any:
-    suspects: set[int] = set()
+    suspects: dict[int, frozenset[type]] = {}
     try:
         if unwatched := _unwatched_classes(model.__class__, kinds):
             for part in all_parts(model):
@@ -95,9 +95,10 @@ def _dump_masked(model: Any, kinds: frozenset[type], rewind: Callable[[], None])
         # pydantic has no Python dump of models in a set. The mask can also be applied to the fields themselves.
         fields = {name: getattr(model, name, None) for name in _dumped_fields(model.__class__) or ()}
         unserialized = replayed(fields["root"] if is_root_model(model) else fields)
-        return Mask(model, unserialized, serializers_of(kinds)._replace(unmasked=set()), rewind).apply()
+        serializers = serializers_of_model(type(model), kinds, {})._replace(unmasked=set())
+        return Mask(model, unserialized, serializers, rewind).apply()
 
-    serializers = serializers_of(kinds, frozenset(suspects))
+    serializers = serializers_of_model(type(model), kinds, suspects)
     if serializers.has_functions and not can_watch():
         serializers = serializers._replace(may_mask=True, has_info=True, unmasked=set())
     if not serializers.may_mask and not serializers.has_wrapper:
@@ -120,7 +121,7 @@ def _dump_masked(model: Any, kinds: frozenset[type], rewind: Callable[[], None])
 @lru_cache(maxsize=_CACHE_SIZE)
 def _unwatched_classes(kind: type, kinds: frozenset[type]) -> set[type]:
     """Return the classes in a model whose serializers may run outside of `dump_watched`."""
-    others = kinds - serializers_of(frozenset({kind})).watched
+    others = filter(is_pydantic, kinds - serializers_of(frozenset({kind})).watched)
     return {other for other in others if serializers_of(frozenset({other})).has_functions}
 
 
@@ -260,8 +261,8 @@ def _check_loaded(value: Any, fields: list[str]) -> None:
     unset = {name for name in absent if kind.model_fields[name].is_required() and not hasattr(kind, name)}
     if lost := [name for name in absent if name not in unset or name in value.model_fields_set]:
         raise TypeError(
-            f"this {kind.__name__} has no value for {', '.join(lost)}; if it is a database row that a commit has"
-            " expired, call `session.refresh(row)` first, or open the session with `expire_on_commit=False`"
+            f"this {kind.__name__} has no value for {', '.join(lost)}; if it is a database row whose columns are"
+            f" expired or deferred, call `session.refresh(row, {lost})` first"
         )
 
 

@@ -27,6 +27,7 @@ from covey.logs import get_logger
 
 from .models import SCALAR_TYPES, derived_fields, is_binary
 from .parts import all_parts, parts_of
+from .rows import with_validated_rows
 from .schemas import (
     ANY,
     RECORDS,
@@ -34,6 +35,7 @@ from .schemas import (
     Validator,
     alias_of,
     decodes_text,
+    definitions_in,
     fields_in,
     inner_schema,
     is_plain,
@@ -53,6 +55,8 @@ _CACHE_SIZE = 256
 _NUMBERS = frozenset({int, float})
 _MAX_BYTES_AS_TEXT = 64 << 10
 """Longer bytes, such as an image, would take far longer to write and read as JSON than the rest of the model."""
+_MAX_PROBLEMS = 10
+"""How many problems an error lists. A long list may have one for each item."""
 _MODE_DEPENDENT = frozenset({"json-or-python", "lax-or-strict", "json"})
 _SCALARS: dict[str, tuple[type, ...]] = {
     "none": (type(None),),
@@ -80,13 +84,14 @@ class ModelReader:
 
     def __init__(self, adapter: Any) -> None:
         self._core = import_module("pydantic_core")
+        self._title = adapter.validator.title
         self._schema = adapter.core_schema
         schemas = list(schemas_in(self._schema))
-        definitions = {schema["ref"]: schema for schema in schemas if "ref" in schema}
+        definitions = definitions_in(schemas)
         unions = [schema for schema in schemas if schema["type"] in UNIONS]
         self._index = _SchemaIndex(schemas, definitions)
         ambiguous = [union for union in unions if not self._index.unions[id(union)].is_unambiguous]
-        self._validator = Validator(adapter, definitions, rivals=ambiguous)
+        self._validator = Validator(adapter, with_validated_rows(self._schema), definitions, rivals=ambiguous)
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
         renamed = self._index.renamed_fields(schemas) if self._validator.needs_aliases else set()
         custom = list(filter(runs_application_code, schemas))
@@ -138,6 +143,8 @@ class ModelReader:
                 return attempt()
             except Exception as error:  # The application's validator may raise anything.
                 errors.append(error)
+        if isinstance(errors[0], self._core.ValidationError):
+            raise ValueError(f"not a valid {self._title}: {_summary_of(errors[0])}") from errors[0]
         if isinstance(errors[0], ValueError):
             raise errors[0]
         raise ValueError(f"its validator raised {errors[0]!r}") from errors[0]
@@ -182,6 +189,18 @@ class ModelReader:
             if not all(map(_is_due_to_encoding, error.errors())):
                 raise
         return validate(value, strict=False)
+
+
+def _summary_of(error: Any) -> str:
+    """Return pydantic's error as one line, because line breaks are escaped in logs and in the errors of calls."""
+    problems = []
+    for problem in error.errors()[:_MAX_PROBLEMS]:
+        place = ".".join(map(str, problem["loc"]))
+        text = " ".join(problem["msg"].splitlines())
+        problems.append(f"{place}: {text}" if place else text)
+    if error.error_count() > len(problems):
+        problems.append(f"and {error.error_count() - len(problems)} more")
+    return "; ".join(problems)
 
 
 def _depends_on_mode(schema: Schema) -> bool:

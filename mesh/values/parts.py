@@ -100,10 +100,20 @@ def _field_names(kind: Any) -> Iterable[str]:
     return getattr(kind, "__dataclass_fields__", attributes)
 
 
+@lru_cache(maxsize=_CACHE_SIZE)
+def _declared_fields(model: Any) -> frozenset[str]:
+    return frozenset(model.model_fields)
+
+
 def _fields_of(value: Any) -> dict[str, Any]:
     kind: Any = type(value)
     if hasattr(kind, "__pydantic_root_model__"):  # Every model has this attribute.
         fields: dict[str, Any] = vars(value)
+        declared = _declared_fields(kind)
+        if not declared.issuperset(
+            fields
+        ):  # A row of SQLModel also has its relationships here, which are not sent.
+            fields = {name: field for name, field in fields.items() if name in declared}
         extra = value.__pydantic_extra__
         return fields | {"__pydantic_extra__": extra} if extra else fields
     return {name: getattr(value, name) for name in _field_names(kind) if hasattr(value, name)}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dis
+import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
@@ -33,11 +35,14 @@ class Validator:
 
     Args:
         adapter: the type's `TypeAdapter`.
+        schema: its core schema, or one that replaces it.
         definitions: the schemas to which others refer.
         rivals: the unions of which several alternatives may accept the same value.
     """
 
-    def __init__(self, adapter: Any, definitions: dict[str, Schema], *, rivals: list[Schema]) -> None:
+    def __init__(
+        self, adapter: Any, schema: Schema, definitions: dict[str, Schema], *, rivals: list[Schema]
+    ) -> None:
         # With `by_name`, a key that is the alias of one field and the name of another would fill both.
         schemas = list(schemas_in(adapter.core_schema))
         has_rivals = not all(_agrees_on_keys(union, definitions) for union in rivals)
@@ -49,7 +54,7 @@ class Validator:
         has_option = (int(major), int(minor)) >= (2, 11)
         options = {"by_name": True} if accepts_names and has_option else {}
 
-        schema = rewrite(adapter.core_schema, _accept_all_fields)
+        schema = rewrite(schema, _accept_all_fields)
         if accepts_names and not has_option:
             schema = rewrite(schema, _accept_names)
         validator = adapter.validator
@@ -97,6 +102,11 @@ def schemas_in(
     if type(part) in (list, tuple):
         for item in part:
             yield from schemas_in(item, enters_records=enters_records, skips=skips)
+
+
+def definitions_in(schemas: Iterable[Schema]) -> dict[str, Schema]:
+    """Return the schemas to which others may refer."""
+    return {schema["ref"]: schema for schema in schemas if "ref" in schema}
 
 
 def reachable_schemas(
@@ -228,6 +238,25 @@ def runs_application_code(schema: Schema) -> bool:
         function = function["function"]
     module = getattr(getattr(function, "func", function), "__module__", None) or ""
     return not module.startswith("pydantic.")
+
+
+def depends_on_dump(serializer: Schema) -> bool:
+    """Return whether a serializer runs only for JSON, or can ask which dump it runs for."""
+    default = "json" if serializer["type"] in ("format", "to-string") else "always"
+    is_only_for_json = serializer.get("when_used", default).startswith("json")
+    has_info = serializer.get("info_arg", False) and runs_application_code(serializer)
+    return is_only_for_json or (has_info and _may_use_info(serializer["function"]))
+
+
+def _may_use_info(function: Any) -> bool:
+    """Return whether a serializer may use its last required parameter. Many only declare it."""
+    if not inspect.isfunction(function) or function.__code__.co_flags & inspect.CO_VARARGS:
+        return True
+    code = function.__code__
+    name = code.co_varnames[code.co_argcount - len(function.__defaults__ or ()) - 1]
+    # An instruction may name two variables.
+    operands = [instruction.argval for instruction in dis.get_instructions(code)]
+    return any(name in (operand if isinstance(operand, tuple) else (operand,)) for operand in operands)
 
 
 def parses_input(schema: Schema) -> bool:

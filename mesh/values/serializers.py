@@ -6,22 +6,20 @@ model that has such a serializer, which leaves no trace in the dump. So their re
 
 from __future__ import annotations
 
-import dis
-import inspect
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import cache, lru_cache, partial, wraps
 from importlib import import_module
 from typing import Annotated, Any, NamedTuple
 
+from .field_rules import FieldRules
 from .iterators import is_iterator
 from .models import PLAIN_TYPES, is_pydantic
 from .parts import types_in
 from .schemas import (
     Schema,
-    alias_of,
     all_fields,
-    parses_input,
+    depends_on_dump,
     rewrite,
     runs_application_code,
     schema_of,
@@ -57,8 +55,8 @@ class Serializers(NamedTuple):
     """The aliases in JSON, by the names of all fields."""
     unmasked: set[str]
     """The fields of which no serializer in these classes can hide anything."""
-    parsed: set[str]
-    """The fields with a validator that may expect exactly what their serializer writes."""
+    rules: FieldRules
+    """Where times and decimals may be sent in place of their JSON."""
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
@@ -67,7 +65,7 @@ def serializers_of(kinds: frozenset[type], suspects: frozenset[int] = frozenset(
     schemas = [part for kind in filter(is_pydantic, kinds) for part in schemas_in(schema_of(kind))]
     serializers = _serializers_in(schemas)
     custom = list(filter(runs_application_code, serializers))
-    masks = [one for one in serializers if _depends_on_dump(one) or id(one.get("function")) in suspects]
+    masks = [one for one in serializers if depends_on_dump(one) or id(one.get("function")) in suspects]
     wrappers = [one for one in custom if one["type"] == "function-wrap"]
     hiding = set(map(id, masks + wrappers))
     definitions = [part for schema in schemas for part in schemas_in(schema.get("definitions"))]
@@ -101,7 +99,7 @@ def serializers_of(kinds: frozenset[type], suspects: frozenset[int] = frozenset(
         formats_keys=any(_serializers_in(list(schemas_in(one.get("keys_schema")))) for one in schemas),
         aliases=aliases,
         unmasked=set() if outside_fields else aliases.keys() - masked,
-        parsed=_parsed_fields(schemas),
+        rules=FieldRules(schemas),
     )
 
 
@@ -109,56 +107,40 @@ def _serializers_in(schemas: list[Schema]) -> list[Schema]:
     return [schema["serialization"] for schema in schemas if "serialization" in schema]
 
 
-def _depends_on_dump(serializer: Schema) -> bool:
-    """Return whether a serializer runs only for JSON, or can ask which dump it runs for."""
-    default = "json" if serializer["type"] in ("format", "to-string") else "always"
-    is_only_for_json = serializer.get("when_used", default).startswith("json")
-    has_info = serializer.get("info_arg", False) and runs_application_code(serializer)
-    return is_only_for_json or (has_info and _may_use_info(serializer["function"]))
+def serializers_of_model(
+    kind: type, kinds: frozenset[type], suspects: dict[int, frozenset[type]]
+) -> Serializers:
+    """Describe the serializers of a model with parts of these types, and of what its serializers have returned."""
+    if suspects:
+        kinds = kinds.union(*suspects.values())
+    return serializers_of(_relevant_types(kind, kinds), frozenset(suspects))
 
 
-def _may_use_info(function: Any) -> bool:
-    """Return whether a serializer may use its last required parameter. Many only declare it."""
-    if not inspect.isfunction(function) or function.__code__.co_flags & inspect.CO_VARARGS:
-        return True
-    code = function.__code__
-    name = code.co_varnames[code.co_argcount - len(function.__defaults__ or ()) - 1]
-    # An instruction may name two variables.
-    operands = [instruction.argval for instruction in dis.get_instructions(code)]
-    return any(name in (operand if isinstance(operand, tuple) else (operand,)) for operand in operands)
+@lru_cache(maxsize=_CACHE_SIZE)
+def _relevant_types(kind: type, kinds: frozenset[type]) -> frozenset[type]:
+    """Return a model's class and what adds to its schema, so that optional parts do not multiply the analyses."""
+    others = kinds - _covered_classes(kind)
+    return frozenset({kind, *(other for other in others if is_pydantic(other) or is_iterator(other))})
 
 
-def _parsed_fields(schemas: list[Schema]) -> set[str]:
-    """Return the fields that have both a serializer for JSON and a validator that may expect its form.
+@lru_cache(maxsize=_CACHE_SIZE)
+def _covered_classes(kind: type) -> frozenset[type]:
+    """Return the classes of which the schema of a model has all serializers."""
+    schemas = list(schemas_in(schema_of(kind)))
+    functions = {id(serializer.get("function")) for serializer in _serializers_in(schemas)}
 
-    Either may belong to the whole class. Such a validator counts only for the fields that its code names.
-    """
-    parsed = set()
-    for record in (schema for schema in schemas if schema["type"] in ("model", "dataclass", "typed-dict")):
-        of_class = list(schemas_in(record, enters_records=False))
-        named = _keys_named_by_validators(record.get("cls"))
-        for name, field in all_fields(of_class):
-            of_field = list(schemas_in(field, enters_records=False))
-            is_named = name in named or alias_of(field) in named
-            is_validated = is_named or any(map(_may_expect_json, of_field))
-            if is_validated and any(map(_depends_on_dump, _serializers_in(of_field + of_class))):
-                parsed.add(name)
-    return parsed
+    def is_covered(other: Any) -> bool:
+        # A field's annotation may replace the serializer of a class, which still applies in an `Any` field.
+        own = list(other.__pydantic_decorators__.model_serializers.values())
+        return not has_own_json(other) and (not own or id(own[-1].func) in functions)
+
+    classes = {schema["cls"] for schema in schemas if schema["type"] in ("model", "dataclass")}
+    return frozenset(filter(is_covered, filter(is_pydantic, classes)))
 
 
-def _keys_named_by_validators(kind: Any) -> set[str]:
-    """Return the strings in the code of the validators that get the input of a whole class."""
-    validators = kind.__pydantic_decorators__.model_validators.values() if is_pydantic(kind) else ()
-    functions = [validator.func for validator in validators if validator.info.mode != "after"]
-    codes = [function.__code__ for function in functions if hasattr(function, "__code__")]
-    constants = [constant for code in codes for constant in code.co_consts]
-    in_tuples = [item for constant in constants if isinstance(constant, tuple) for item in constant]
-    return {constant for constant in constants + in_tuples if isinstance(constant, str)}
-
-
-def _may_expect_json(schema: Schema) -> bool:
-    is_validator = isinstance(schema.get("function"), dict) and runs_application_code(schema)
-    return is_validator and (parses_input(schema) or schema["function"]["type"] == "with-info")
+def serializers_of_each(kinds: frozenset[type], suspects: frozenset[int] = frozenset()) -> list[Serializers]:
+    """Describe each type by itself, so that a new combination of them needs no new analysis."""
+    return [serializers_of(frozenset({kind}), suspects) for kind in kinds]
 
 
 def has_own_json(kind: type) -> bool:
@@ -167,14 +149,20 @@ def has_own_json(kind: type) -> bool:
     return is_pydantic(kind) and method is not None and method.__module__ != "pydantic.main"
 
 
-def dump_watched(model: Any, suspects: set[int]) -> Any:
-    """Return the Python dump of a model, and add the IDs of the functions whose results may mask to `suspects`."""
+def dump_watched(model: Any, suspects: dict[int, frozenset[type]]) -> Any:
+    """Return the Python dump of a model.
+
+    Args:
+        model: the model.
+        suspects: gets the ID of each function whose results may mask, with pydantic's classes in those results.
+    """
 
     def check(function: Any, result: Any) -> Any:
         if type(result) not in PLAIN_TYPES:
-            found = serializers_of(types_in(result))
-            if found.may_mask or found.has_functions:
-                suspects.add(id(function))
+            kinds = types_in(result)
+            if any(found.may_mask or found.has_functions for found in serializers_of_each(kinds)):
+                known = suspects.get(id(function), frozenset())
+                suspects[id(function)] = known.union(filter(is_pydantic, kinds))
         return result
 
     return dump_with_hook(model, check, round_trip=True, by_alias=False)
@@ -221,7 +209,7 @@ def can_watch() -> bool:
     pydantic = import_module("pydantic")
     field: Any = Annotated[int, pydantic.PlainSerializer(lambda _: iter(()))]
     inner = pydantic.create_model("Inner", part=(field, 0))
-    suspects: set[int] = set()
+    suspects: dict[int, frozenset[type]] = {}
     dump_watched(pydantic.create_model("Outer", inner=(inner, inner()))(), suspects)
     return bool(suspects)
 

@@ -84,6 +84,8 @@ def test_a_field_that_json_only_writes_differently_keeps_its_type():
     assert sent(model(at=(exact, NOW), count=(in_json(int, str), 2**70))) == {"at": NOW, "count": str(2**70)}
     frame = model(pixels=(in_json(numpy.ndarray, numpy.ndarray.tolist), numpy.array([1, numpy.nan], "f4")))
     assert round_trip(frame, type(frame)).pixels.dtype == "f4"
+    frames = model(pixels=(list[in_json(Any, numpy.ndarray.tolist)], [frame.pixels]))
+    assert sent(frames)["pixels"][0].dtype == "f4"
 
 
 TIMES = [
@@ -119,7 +121,7 @@ def test_a_formatted_time_or_decimal_is_sent_as_its_value_with_one_warning(kind,
         assert round_trip(formatted(part=value), formatted).part == value
     (warning,) = caplog.messages
     assert warning.startswith("Model.part ")
-    assert 'when_used="always"' in warning
+    assert warning.endswith('when_used="always"; otherwise, ignore this')
 
 
 @pytest.mark.parametrize(
@@ -130,13 +132,8 @@ def test_a_formatted_time_or_decimal_is_sent_as_its_value_with_one_warning(kind,
         lambda kind: (dict[str, kind], dict(zip("ab", TIMES, strict=True))),
         lambda kind: (dict[kind, kind], dict(zip(TIMES, TIMES, strict=True))),
         lambda kind: (list[type(inner := model(at=(kind, TIMES[1])))], [inner, inner]),
-        lambda _: (in_json(list[datetime.datetime], lambda times: list(map(for_display, times))), TIMES),
-        lambda _: (
-            in_json(
-                dict[datetime.datetime, int], lambda counts: {for_display(at): counts[at] for at in counts}
-            ),
-            {TIMES[0]: 1, TIMES[1]: 2},
-        ),
+        lambda _: (in_json(Any, for_display), TIMES[1]),
+        lambda kind: (always(list[type(inner := model(at=(kind, TIMES[1])))], list), [inner]),
     ],
 )
 def test_a_formatted_time_arrives_equal_inside_a_container(wrap, caplog):
@@ -170,7 +167,7 @@ def test_a_mixed_list_that_a_serializer_has_reordered_is_sent_as_its_json(other,
     expected = [other, second.strftime(pattern), first.strftime(pattern)]
     kind = in_json(list, lambda _: expected)
     assert sent(model(items=(kind, [first, other, second]))) == {"items": expected}
-    assert caplog.text.count("a serializer reorders") == (pattern == "%d.%m.")
+    assert caplog.text.count("of a whole collection") == (pattern == "%d.%m.")
 
 
 def test_a_masked_time_is_not_sent_in_the_place_of_another():
@@ -179,9 +176,102 @@ def test_a_masked_time_is_not_sent_in_the_place_of_another():
     assert sent(model(days=(kind, days))) == {"days": ["***", "2026-01-01"]}
 
 
-def test_a_time_beside_a_rounded_number_is_sent_as_its_value():
-    kind = in_json(tuple, lambda pair: [f"{pair[0]:%H:%M}", f"{pair[1]:.1f}"])
-    assert sent(model(sample=(kind, (NOW, 1.25)))) == {"sample": [NOW, "1.2"]}
+@pytest.mark.parametrize(
+    ("kind", "value", "shown"),
+    [
+        (tuple, (NOW, 1.25), ["00:00", "1.2"]),
+        (list[datetime.datetime], TIMES, ["02.01.", "01.03."]),
+        (dict[datetime.datetime, int], {NOW: 1}, {"02.01.": 1}),
+        (dict[str, decimal.Decimal], {"total": decimal.Decimal("19.99")}, {"total": 1999}),
+        (list[datetime.timedelta], [datetime.timedelta(seconds=1)], [1000.0]),
+    ],
+)
+def test_the_serializer_of_a_collection_is_not_bypassed(kind, value, shown):
+    assert sent(model(parts=(in_json(kind, lambda _: shown), value))) == {"parts": shown}
+
+
+@pytest.mark.parametrize("price_type", [lambda: decimal.Decimal, lambda: in_json(decimal.Decimal, float)])
+@pytest.mark.parametrize("owner", ["field", "info", "model", "root", "model in Any", "root in Any"])
+def test_sorted_records_keep_their_own_amounts(owner, price_type):
+    import pydantic
+
+    class Bidder(pydantic.BaseModel):
+        name: str
+
+    class Bid(pydantic.BaseModel):
+        bidder: Bidder
+        price: price_type()
+        at: datetime.datetime
+
+    class Auction(pydantic.BaseModel):
+        bids: list[Bid]
+
+        @pydantic.model_serializer(when_used="json")
+        def last_first(self):
+            return {"bids": self.bids[::-1]}
+
+    bids = [Bid(bidder={"name": f"no. {day}"}, price=day, at=NOW.replace(day=day)) for day in (1, 2, 3)]
+    root = pydantic.RootModel[in_json(list[Bid], lambda bids: bids[::-1])](bids)
+    by_info = pydantic.PlainSerializer(lambda bids, info: bids[::-1] if info.mode_is_json() else bids)
+    value = {
+        "field": model(bids=(in_json(list[Bid], lambda bids: bids[::-1]), bids)),
+        "info": model(bids=(Annotated[list[Bid], by_info], bids)),
+        "model": Auction(bids=bids),
+        "root": root,
+        "root in Any": model(bids=(Any, root)),
+        "model in Any": model(auction=(Any, Auction(bids=bids))),
+    }[owner]
+    assert sent(value) == value.model_dump(mode="json")
+
+
+def test_records_that_each_dump_sorts_differently_keep_their_own_amounts():
+    import pydantic
+
+    by_price = pydantic.WrapSerializer(lambda bids, write: sorted(write(bids), key=lambda bid: bid[1]))
+    bids = [("low", decimal.Decimal(9)), ("high", decimal.Decimal(10))]
+    value = model(bids=(Annotated[list[tuple[str, decimal.Decimal]], by_price], bids))
+    assert sorted(round_trip(value, type(value)).bids) == sorted(bids)
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda price: price,
+        lambda price: model(price=(type(price), price)),
+        lambda price: model(prices=(list[type(price)], [price]), last=(type(price), price)),
+        lambda price: model(price=(Any, price)),
+        lambda price: model(price=(always(int, lambda _: price), 1)),
+    ],
+)
+def test_an_amount_is_sent_with_the_unit_that_the_serializer_of_its_model_gives_it(wrap):
+    import pydantic
+
+    class Price(pydantic.BaseModel):
+        amount: in_json(decimal.Decimal, float)
+        unit: str
+
+        @pydantic.model_serializer(when_used="json")
+        def in_cents(self):
+            return {"amount": int(self.amount * 100), "unit": "cent"}
+
+    value = wrap(Price(amount="19.99", unit="EUR"))
+    assert sent(value) == value.model_dump(mode="json")
+
+
+def test_what_the_serializer_of_a_model_leaves_unchanged_keeps_its_type():
+    import pydantic
+
+    class Series(pydantic.BaseModel):
+        points: list[Any]
+
+        @pydantic.model_serializer(mode="wrap", when_used="json")
+        def add_version(self, handler):
+            return handler(self) | {"version": 2}
+
+    points = [NOW, b"ab", float("inf"), {1: 2}]
+    assert sent(Series(points=points)) == {"points": points, "version": 2}
+    with pytest.raises(TypeError, match="asterisks"):
+        encode_value(Series(points=[pydantic.SecretStr("open sesame"), b"\xff"]))
 
 
 SERIES = {NOW + datetime.timedelta(seconds=0.5): 1, NOW: 2, NOW + datetime.timedelta(seconds=0.7): 3}
@@ -229,13 +319,13 @@ def test_keys_whose_format_the_application_sees_are_merged_with_one_warning(obse
 def test_dropped_or_joined_times_cause_a_warning_if_they_are_inexact(container, shown, warnings, caplog):
     message = sent(model(times=(in_json(container, lambda _: shown), container(TIMES))))
     assert len(message["times"]) == len(shown)
-    assert caplog.text.count("drops or joins its items") == warnings
+    assert caplog.text.count("of a whole collection") == warnings
 
 
 def test_keys_that_the_serializer_of_a_dict_has_merged_cause_a_warning(caplog):
     kind = in_json(dict, lambda counts: {for_display(at): counts[at] for at in counts})
     assert sent(model(series=(kind, SERIES))) == {"series": {for_display(NOW): 3}}
-    assert caplog.text.count("drops or joins its items") == 1
+    assert caplog.text.count("of a whole collection") == 1
 
 
 def test_each_bypassed_field_has_its_own_warning_at_any_depth(caplog):
@@ -312,19 +402,86 @@ def test_a_time_is_sent_in_the_form_that_a_validator_may_expect(caplog):
     assert not caplog.messages
 
 
-def test_a_validator_of_other_fields_does_not_change_how_a_time_is_sent():
+@pytest.mark.filterwarnings("ignore:Pydantic V1 style")
+@pytest.mark.parametrize("parser", ["before", "wrap", "root_validator", "__init__"])
+def test_the_raw_validator_of_a_model_counts_for_all_its_fields(parser):
     import pydantic
 
+    def parse(fields):
+        return {name: text.replace(".", "").replace(",", ".") for name, text in fields.items()}
+
+    class German(pydantic.BaseModel):
+        if parser == "before":
+            read = pydantic.model_validator(mode="before")(lambda cls, fields: parse(fields))
+        elif parser == "wrap":
+            read = pydantic.model_validator(mode="wrap")(lambda cls, fields, handler: handler(parse(fields)))
+        elif parser == "root_validator":
+            read = pydantic.root_validator(pre=True)(lambda cls, fields: parse(fields))
+        else:
+
+            def __init__(self, **fields):
+                super().__init__(**parse(fields))
+
+    class Offer(German):
+        price: in_json(decimal.Decimal, lambda price: str(price).replace(".", ","))
+
+    offer = Offer(price="19,99")
+    assert sent(offer) == {"price": "19,99"}
+    assert round_trip(offer, Offer).price == decimal.Decimal("19.99")
+
+
+def test_the_raw_validator_of_a_model_does_not_count_for_other_models():
+    import pydantic
+
+    day = in_json(datetime.datetime, lambda at: f"{at:%Y-%m-%d}")
+
     class Visit(pydantic.BaseModel):
-        at: in_json(datetime.datetime, for_display)
-        name: str
+        at: day
 
         @pydantic.model_validator(mode="before")
         @classmethod
-        def add_name(cls, fields):
-            return {"name": "guest"} | fields
+        def unchanged(cls, fields):
+            return fields
 
-    assert round_trip(Visit(at=TIMES[1]), Visit).at == TIMES[1]
+    value = model(at=(day, TIMES[1]), visit=(Visit, Visit(at=TIMES[1])))
+    assert sent(value) == {"at": TIMES[1], "visit": {"at": "2026-03-01"}}
+
+
+def test_a_formatted_time_is_sent_as_its_value_in_a_model_that_a_serializer_returns():
+    visit = model(at=(in_json(datetime.datetime, for_display), TIMES[1]))
+    assert sent(model(visit=(always(int, lambda _: visit), 1))) == {"visit": {"at": TIMES[1]}}
+
+
+@pytest.mark.parametrize("is_masked", [False, True])
+def test_a_new_combination_of_optional_parts_needs_no_new_analysis(is_masked):
+    import pydantic
+
+    from covey.mesh.values.serializers import serializers_of
+
+    parts = {name: model(level=(int, 1)) for name in "abcd"} | {"at": NOW, "tags": ["a"]}
+    fields = {name: (type(part) | None, None) for name, part in parts.items()}
+    state = pydantic.create_model("State", **fields)
+    outer = type(model(state=(state, state()), password=masked() if is_masked else (str, "")))
+    encode_value(outer(state=parts, password=""))
+    analyses = serializers_of.cache_info().misses
+    for names in itertools.combinations(parts, 3):
+        encode_value(outer(state={name: parts[name] for name in names}, password=""))
+    assert serializers_of.cache_info().misses == analyses
+
+
+def test_a_mask_of_a_class_applies_although_another_field_replaces_it():
+    import pydantic
+
+    class Login(pydantic.BaseModel):
+        password: str
+
+        @pydantic.model_serializer(when_used="json")
+        def hide(self):
+            return {"password": "***"}
+
+    login = Login(password="open sesame")
+    value = model(first=(always(Login, lambda _: "hidden"), login), second=(Any, login))
+    assert sent(value) == {"first": "hidden", "second": {"password": "***"}}
 
 
 def test_times_keep_their_types_in_a_model_whose_json_has_them_as_numbers():

@@ -276,3 +276,36 @@ def test_a_recursive_union_is_walked_once():
     for _ in range(60):
         fields = {"kind": "-", "operand": fields}
     assert round_trip(fields, Minus).operand.operand.kind == "-"
+
+
+def test_an_error_lists_its_problems_in_one_line():
+    import pydantic
+
+    class Reading(pydantic.BaseModel):
+        celsius: float
+        history: list[int] = []
+
+    with pytest.raises(InvalidValue, match=r"^not a valid Reading: celsius: Field required$"):
+        decode_value(*encode_value({"celcius": 21.5}), Reading)
+    with pytest.raises(InvalidValue, match=r"required; history\.0: Input .*history\.8: [^;]*; and 91 more$"):
+        decode_value(*encode_value({"history": [None] * 100}), Reading)
+
+
+def test_an_alias_is_read_like_its_value():
+    import pydantic
+    from typing_extensions import TypeAliasType
+
+    class Opened(pydantic.BaseModel):
+        by: str
+
+    class Closed(pydantic.BaseModel):
+        reason: str
+
+    event = TypeAliasType("Event", Opened | Closed)
+    closed = Closed(reason="done")
+    assert decode_value(*encode_value(closed), event) == closed
+    assert decode_value(*encode_value([closed]), list[event]) == [closed]
+    percent = TypeAliasType("Percent", Annotated[float, pydantic.Field(le=100)])
+    assert decode_value(*encode_value(50.0), percent) == 50
+    with pytest.raises(InvalidValue, match="100"):
+        decode_value(*encode_value(250.0), percent)
