@@ -48,6 +48,7 @@ off."""
 _NEWCOMER_TIME = 0.5
 """Seconds before an inquiry fails for lack of a holder. One that has just started may not have announced itself."""
 _NO_HOLDER = "check that a keeper (`covey keep`) is running for this topic, and may publish on it"
+_NO_TIME = "the timeout ended before any node was asked, so allow a longer one"
 _REVIEW_INTERVAL = 0.1
 """Seconds between checks for peers that have come, gone or fallen silent."""
 
@@ -75,6 +76,8 @@ class _Inquiry:
     def __init__(self) -> None:
         self.names: dict[UUID, str] = {}
         """Those that were asked."""
+        self.has_asked = False
+        """Whether it has had the time to look for peers to ask."""
         self.pending: set[UUID] = set()
         self.storing: set[UUID] = set()
         self.busy: set[UUID] = set()
@@ -112,6 +115,8 @@ class _Inquiry:
             raise NotStored(topic, "; ".join(causes), stored_by, failures)
         if not stored_by:
             advice = f"{silent} did not answer in time" if silent else _NO_HOLDER
+            if not self.has_asked:
+                advice = _NO_TIME
             raise NotStored(topic, f"no {holders} has confirmed that it is stored; {advice}")
         for uuid in self.pending & self.storing:
             _log.warning("%r has not confirmed in time that it has stored %r", self.names[uuid], topic)
@@ -131,7 +136,7 @@ class Confirmations:
         self._host = host
         self._keepers = keepers
         self._answering: set[asyncio.Task[None]] = set()
-        self._is_closed = False
+        self.is_closed = False
         self._inquiries: dict[int, _Inquiry] = {}
         """By the timestamp of their messages."""
 
@@ -166,13 +171,13 @@ class Confirmations:
                 inquiry.names[self._host.uuid] = self._host.as_peer().name
                 inquiry.pending.add(self._host.uuid)
                 reply = partial(inquiry.handle, self._host.uuid)
-                own = self._start(self._answer(self._keepers, self._host.uuid, topic, published, reply))
+                own = self.start(self._answer(self._keepers, self._host.uuid, topic, published, reply))
             with suppress(TimeoutError):
                 async with timers.timeout_at(deadline()):
                     await self._host.wait_for_discovery()
             began = loop.time()
             next_review = began
-            while loop.time() < deadline() and not self._is_closed:
+            while loop.time() < deadline() and not self.is_closed:
                 if loop.time() >= next_review:
                     next_review = loop.time() + _REVIEW_INTERVAL
                     self._send_questions(inquiry, question, candidates())
@@ -187,6 +192,7 @@ class Confirmations:
         return inquiry.result(topic, holders)
 
     def _send_questions(self, inquiry: _Inquiry, question: bytes, candidates: Iterable[Peer]) -> None:
+        inquiry.has_asked = True
         inquiry.pending = {uuid for uuid in inquiry.pending if self._is_present(uuid)}
         inquiry.busy = {uuid for uuid in inquiry.busy if self._is_present(uuid)}
         for peer in candidates:
@@ -229,17 +235,18 @@ class Confirmations:
         _, published = _QUESTION.unpack_from(frame)
         reply = partial(self._reply, sender, published)
         holders = [*self._keepers, *self.holders]
-        if self._is_closed or not holders or published > MAX_TIME:
+        if self.is_closed or not holders or published > MAX_TIME:
             reply(b"", is_held=False)
         elif len(self._answering) >= _MAX_QUESTIONS:
             reply(_BUSY, is_held=False)
             reply(b"", is_held=False)
         else:
             topic = frame[_QUESTION.size :].decode(errors="replace")
-            self._start(self._answer(holders, sender, topic, published, reply))
+            self.start(self._answer(holders, sender, topic, published, reply))
 
-    def _start(self, answer: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._tasks.create_task(answer, name="confirmation")
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task that `close` cancels."""
+        task = self._tasks.create_task(work, name="confirmation")
         self._answering.add(task)
         task.add_done_callback(self._answering.discard)
         return task
@@ -268,6 +275,6 @@ class Confirmations:
 
     def close(self) -> None:
         """Stop asking and answering."""
-        self._is_closed = True
+        self.is_closed = True
         for task in self._answering:
             task.cancel()

@@ -23,7 +23,7 @@ from covey.errors import OptionError
 from ..peer import Peer
 from .message import UNDATED_BEFORE, TopicMessage, all_properties
 from .properties import DELETED as DELETED
-from .properties import RETAINED, encode_properties, join, read_properties, split
+from .properties import KEEP, RETAINED, encode_properties, join, read_properties, split
 
 RESTORED: Final = "$covey/restored"
 """Marks a value that was kept without being published. It is `_UNDATED`, or else the nanoseconds by which the value's
@@ -188,7 +188,7 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
             continue
         if _is_marked_successor(value, author_of(will), timing.silent_since):
             return True
-        is_running = not value.stored and publisher in running
+        is_running = publisher in running and (not value.stored or is_retained(value))
         # Their author is running, so the node that keeps them has only taken it for dead.
         if is_running and publisher.hex == presumed_dead:
             return True
@@ -329,6 +329,16 @@ def _marks_in(encoding: int, content: bytes) -> Mapping[str, str]:
 def _timestamp_in(properties: Mapping[str, str], name: str) -> int | None:
     mark = properties.get(name)
     return None if mark is None else min(1000 * _number(mark), _BELOW_ALL)
+
+
+def is_retained(message: _Message) -> bool:
+    """Return whether a message is a value of `Node.retain`."""
+    return message.keep and RETAINED in all_properties(message)
+
+
+def is_retained_value(encoding: int, content: bytes) -> bool:
+    """Like `is_retained`, for a message's encoding byte and content."""
+    return bool(encoding & KEEP) and RETAINED in _marks_in(encoding, content)
 
 
 def is_last_words(message: _Message) -> bool:

@@ -177,7 +177,7 @@ class Inbox(MessageQueue, Generic[T]):
 
     def _repeat(self, message: TopicMessage[Any]) -> None:
         if not self._ended and not self.has_expired(message):
-            self.put(message)
+            self.put(self.ledger.as_shown(message) if self.wants_current else message)
 
     def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
         """Queue messages, or count them as lost if memory runs out.
@@ -248,6 +248,14 @@ class Inbox(MessageQueue, Generic[T]):
             is_admitted = self.ledger.admit_stored(message, position)
         if is_admitted:
             self.put_many([message], waits=True)
+
+    def put_retained(self, copy: TopicMessage[Any], *, is_writer_running: bool) -> None:
+        """Queue a keeper's copy of a value of `retain` if the ledger admits it; see `Ledger.admit_retained`."""
+        if not self.wants_stored:
+            self.put_stored(copy)
+        elif self.ledger.admit_retained(copy, is_writer_running=is_writer_running):
+            # A reader that compares values itself must know that this one comes from a keeper.
+            self.put_many([self.ledger.as_shown(copy) if self.wants_current else copy], waits=True)
 
     def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
         """Count lost messages. Without a topic or publisher, the very next message reports them."""

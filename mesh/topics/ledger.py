@@ -40,6 +40,7 @@ from .current import (
     is_newer,
     is_presumed,
     is_restored,
+    is_retained,
     is_same,
     is_state,
     is_undated,
@@ -127,6 +128,8 @@ class Ledger:
             values itself: that one gets every deletion, and no stored message that is not state.
         on_dispute: called with a topic whose last words other nodes may have in another order; see `put_last`.
         on_forget: called with a topic and the publisher that has forgotten it.
+        on_return: without `holds_values`, called with a topic whose value of `retain` its reader must look up again,
+            because the last words of its writer have proved false.
     """
 
     def __init__(
@@ -135,6 +138,7 @@ class Ledger:
         self.holds_values = True
         self.on_dispute: Callable[[str], None] = lambda _topic: None
         self.on_forget: Callable[[str, UUID], None] = lambda _topic, _publisher: None
+        self.on_return: Callable[[str], None] = lambda _topic: None
         self._skips_outdated = skips_outdated
         self._states: dict[int, _State] = {}
         """By the hash of each topic that has a kept or stored value, in the order of their updates."""
@@ -149,8 +153,10 @@ class Ledger:
         self._resend_timer: asyncio.TimerHandle | None = None
         self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
         """By topic and publisher, the timestamp of the last message that arrived outside the publisher's order."""
-        self._presumed_dead: BoundedTable[UUID, None] = BoundedTable(_MAX_TOPICS)
-        """The authors of the last words that it holds."""
+        self._forgotten: BoundedTable[int, float] = BoundedTable(_MAX_TOPICS)
+        """By topic and publisher, the timestamp up to which values are forgotten. A keeper may learn that later."""
+        self._presumed_dead: BoundedTable[UUID, set[str]] = BoundedTable(_MAX_TOPICS)
+        """The authors of the last words that it holds, with the topics on which those hide a value of `retain`."""
         self._present: set[UUID] = set()
         """Publishers of kept values that are still in the mesh."""
         self._steps = ClockSteps()
@@ -234,6 +240,27 @@ class Ledger:
             self._out_of_order[key] = message.published
         self._apply_limits()
         return is_admitted
+
+    def admit_retained(self, copy: _Message, *, is_writer_running: bool) -> bool:
+        """Like `admit_stored`, for a value of `retain`. Its writer has released it, so no position implies it."""
+        writer = copy.publisher.uuid
+        self.note_writer(writer, is_running=is_writer_running)
+        state = self._states.get(hash(copy.topic))
+        known = None if state is None else state.value_of(writer)
+        received_until = -1 if known is None else known.published
+        return self.admit_stored(copy, max(received_until, self._forgotten.get(_key(copy), -1)))
+
+    def as_shown(self, message: _Message) -> _Message:
+        """Return a message as applications get it: a value of `retain` is `stored` only once its writer is gone."""
+        if message.stored and message.publisher.uuid in self._present and is_retained(message):
+            return msgspec.structs.replace(message, stored=False)
+        return message
+
+    def presumes_dead(self, topic: str, publisher: UUID) -> bool:
+        """Return whether a topic has the last words of a publisher that has fallen silent, and not entered since."""
+        state = self._states.get(hash(topic))
+        values = [] if state is None else state.values
+        return any(value.publisher.uuid == publisher and is_presumed(value) for value in values)
 
     def _has_earlier_date(self, copy: _Message) -> bool:
         """Return whether a value was ranked by an earlier date, which a keeper has corrected since."""
@@ -332,7 +359,7 @@ class Ledger:
             held = postponed(known, sent)
         else:
             held = latest if self.holds_values else _without_data(latest)
-            self._presumed_dead[will.publisher.uuid] = None
+            self._presumed_dead.setdefault(will.publisher.uuid, set())
         self._set_values(state, [*(value for value in state.values if value is not known), held])
         if state.current is held:
             self._schedule_repeat(latest)
@@ -371,6 +398,20 @@ class Ledger:
         if not has_value and state.current.publisher.uuid in successors and not is_restored(state.current):
             state.predecessors = (*state.predecessors, publisher)[-_MAX_RIVALS:]
 
+    def note_writer(self, writer: UUID, *, is_running: bool) -> None:
+        """Record whether the writer of a value from a keeper is running."""
+        if is_running:
+            self._present.add(writer)
+        else:
+            self._present.discard(writer)
+
+    def _note_death(self, state: _State, will: _Message) -> None:
+        author = will.publisher.uuid
+        hidden_topics = self._presumed_dead.setdefault(author, set())
+        value = state.value_of(author)
+        if not self.holds_values and value is not None and is_retained(value):
+            hidden_topics.add(will.topic)
+
     def note_conflated(self, message: _Message) -> None:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""
         # The author of presumed last words may return, and repeat a value with an earlier timestamp.
@@ -380,6 +421,8 @@ class Ledger:
     def forget(self, topic: str, publisher: UUID, until: float = inf) -> None:
         """Record that a publisher has forgotten its values on a topic up to a timestamp."""
         self.on_forget(topic, publisher)
+        key = hash((topic, publisher))
+        self._forgotten[key] = max(until, self._forgotten.get(key, -1))
         state = self._states.get(hash(topic))
         if state is None:
             return
@@ -401,9 +444,13 @@ class Ledger:
         """Withdraw the last words of a publisher that was taken for dead."""
         if publisher not in self._presumed_dead:
             return
-        del self._presumed_dead[publisher]
+        hidden_topics = self._presumed_dead.pop(publisher)
         for state in self._states.values():
             self._remove(state, lambda value: value.publisher.uuid == publisher and is_last_words(value))
+        for topic in sorted(hidden_topics):
+            # It cannot repeat these values, so a keeper's copy must count as new.
+            self._remove(self._touch(topic), lambda value: value.publisher.uuid == publisher)
+            self.on_return(topic)
 
     def publisher_exited(self, publisher: UUID) -> None:
         """Record that a publisher's kept values are gone."""
@@ -472,7 +519,7 @@ class Ledger:
         current = state.current
         assert current is not None
         if is_last_words(message):
-            self._presumed_dead[message.publisher.uuid] = None
+            self._note_death(state, message)
             self._rewind(state, message)
         if current is held:
             is_known = previous is not None and _is_keepers_copy(previous, message)
@@ -537,7 +584,7 @@ class Ledger:
         self._overwritten.pop(previous.topic, None)
         if current is None or not is_last_words(previous):
             return
-        if current.publisher.uuid != previous.publisher.uuid:
+        if current.publisher.uuid != previous.publisher.uuid or is_retained(current):
             self._schedule_repeat(current)
         elif current.encoding != _WITHOUT_DATA and MQTT_RETAIN in all_properties(current):
             # Their author sends its value again, or a newer one. Only a broker may have handed it to another.

@@ -301,9 +301,8 @@ class Topics:
             if requested_at < entered_at + _LOOKBACK:
                 subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
             self._open(subscription)
-            if own:
-                for keeper in self.publication.stored.keepers:
-                    self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
+            for keeper in self.publication.stored.keepers:
+                self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
 
         options: dict[str, Any] = {"exact": exact, "own": own, "kind": kind, "max_age": max_age}
         subscription: Inbox[Any]

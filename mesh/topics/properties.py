@@ -21,6 +21,8 @@ KEEP: Final = 0x40
 _HAS_PROPERTIES: Final = 0x80
 FLAGS: Final = KEEP | _HAS_PROPERTIES
 """An encoding without flags is numerically less than either flag."""
+KEPT_WITH_PROPERTIES: Final = FLAGS
+"""The smallest encoding byte of a kept value that may have a mark."""
 WAITED: Final = 0x100
 """A flag above the encoding byte: the publisher waited until all queues had room, so the message must not be
 dropped."""
@@ -29,7 +31,7 @@ _RESERVED: Final = "$covey/"
 DELETED: Final = "$covey/deleted"
 """Marks an empty kept message as a deletion."""
 RETAINED: Final = "$covey/retained"
-"""Marks a value that its publisher has left with keepers. A deletion ends it even while that publisher runs."""
+"""Marks a value of `retain`. Keepers serve it, and a deletion ends it, even while its publisher runs."""
 _LENGTH = Struct("!H")
 _MAX_SIZE: Final = 4096
 """Maximum size in bytes of an application's properties on one message. They travel with every message, and the size

@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from covey import timeouts, timers
-from covey.errors import NotStored, OptionError
+from covey.errors import NotStored, StateError
+from covey.unexpected import contained
 
 from ..headers import HEADER_MQTT
 from ..peer import Peer
@@ -23,15 +24,12 @@ from .properties import DELETED, RETAINED, WAITED
 if TYPE_CHECKING:
     from .host import AccessPolicy, TopicHost
     from .manager import Topics
-    from .message import TopicMessage
 
 Peers = Callable[[], Iterable[Peer]]
 _MAX_INQUIRIES = 50
 """The changes about which a node asks at the same time. This leaves holders room for the questions of other nodes."""
-_LOOKUP_TIME = 2.0
-_LOOKUP_PAUSE = 0.2
-"""Seconds in which to find the change that a peer asks about, and between attempts. Its question may overtake the
-announcement that it publishes."""
+_RETRY_PAUSE = 5.0
+"""Seconds between failed attempts to find a keeper for the values that are still unconfirmed."""
 _BROKER_SERVICES = "$covey/mqtt/"
 
 
@@ -47,19 +45,67 @@ class Retainer:
         self._host = host
         self._access = access
         self._turns = asyncio.Semaphore(_MAX_INQUIRIES)
-        self._retained: dict[str, int] = {}
-        """The timestamp of the value that was last retained on each topic."""
+        self._unconfirmed: dict[str, int] = {}
+        """By topic, the timestamps of the values that are still kept here, because `retain` has failed."""
+        self._handover: asyncio.Task[None] | None = None
 
     async def retain(
         self, topic: str, message: tuple[int, bytes], peers: Peers, timeout: float | None
     ) -> list[str]:
-        """Publish a value, given as encoding and content, and wait until it is stored."""
+        """Publish a value, given as encoding and content, and keep it until a keeper has stored it."""
         deadline = self._deadline(timeout, peers)
         await self._publish(topic, with_marks(*message, {RETAINED: "1"}), deadline)
-        self._retained[topic] = self._topics.publication.kept_at(topic)
-        if self not in self._topics.confirmations.holders:
-            self._topics.confirmations.holders.append(self)
-        return await self._confirm_value(topic, peers, deadline)
+        published = self._topics.publication.kept_at(topic)
+        try:
+            return await self._hand_over(topic, published, peers, deadline)
+        finally:
+            if self._is_kept(topic, published):
+                self._hand_over_later(topic, published, peers)
+
+    async def _hand_over(
+        self, topic: str, published: int, peers: Peers, deadline: Callable[[], float]
+    ) -> list[str]:
+        """Wait until a value is stored, and release it if any keeper has it."""
+        try:
+            keepers = await self._confirm_value(topic, peers, deadline)
+        except NotStored as error:
+            if error.stored_by:
+                self._release(topic, published)
+            raise
+        self._release(topic, published)
+        return keepers
+
+    def _is_kept(self, topic: str, published: int) -> bool:
+        return self._topics.publication.kept_at(topic) == published
+
+    def _release(self, topic: str, published: int) -> None:
+        if self._is_kept(topic, published):  # Otherwise this node has changed the topic again.
+            self._topics.release(topic)
+
+    def _hand_over_later(self, topic: str, published: int, peers: Peers) -> None:
+        confirmations = self._topics.confirmations
+        if confirmations.is_closed:
+            return
+        self._unconfirmed[topic] = published
+        if self not in confirmations.holders:
+            confirmations.holders.append(self)
+        if self._handover is None or self._handover.done():
+            self._handover = confirmations.start(self._hand_over_unconfirmed(peers))
+
+    async def _hand_over_unconfirmed(self, peers: Peers) -> None:
+        """Ask about one value at a time, because a keeper may store it after `retain` has given up."""
+        while self._unconfirmed:
+            topic, published = next(iter(self._unconfirmed.items()))
+            if self._is_kept(topic, published):
+                # `peers` raises StateError once the node has begun to leave.
+                with contained("an unconfirmed value"), suppress(NotStored, StateError):
+                    await self._hand_over(topic, published, peers, self._deadline(_RETRY_PAUSE, peers))
+            if self._unconfirmed.get(topic) != published:
+                continue
+            del self._unconfirmed[topic]
+            if self._is_kept(topic, published):
+                self._unconfirmed[topic] = published  # The other topics come first.
+                await asyncio.sleep(_RETRY_PAUSE)
 
     async def confirm_kept(self, topic: str, peers: Peers, timeout: float | None) -> list[str]:
         """Wait until the value that this node already keeps on a topic is stored."""
@@ -74,36 +120,15 @@ class Retainer:
 
         deadline = self._deadline(timeout, peers)
         await self._publish(topic, with_marks(Encoding.BYTES.value, b"", {DELETED: "1"}), deadline)
-        self._retained.pop(topic, None)
         return await self._ask(topic, candidates, deadline, "keeper or MQTT broker")
 
     async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:
-        """Stop keeping a retained value that another node has deleted, so that new subscribers do not get it first.
-
-        This returns False, because nothing is stored here.
-        """
-        ours = self._retained.get(topic)
+        """Release an unconfirmed value, because another node has changed its topic. Nothing is stored here."""
+        ours = self._unconfirmed.get(topic)
         sender = Peer(publisher, "", "", public_key=self._host.public_key_of(publisher))
-        if ours is None or not self._access.may_receive(sender, topic.encode()):
-            return False
-        with suppress(TimeoutError, OptionError):  # A topic with stars may be no valid pattern.
-            async with timers.timeout(_LOOKUP_TIME + self._host.reply_time(publisher)):
-                found = await self._look_up(topic, publisher)
-            is_deleted = any(one.deleted and one.publisher.uuid == publisher for one in found)
-            is_ours_current = any(one.publisher.uuid == self._host.uuid for one in found)
-            if is_deleted and not is_ours_current and self._topics.publication.kept_at(topic) == ours:
-                self._topics.release(topic)
-                self._retained.pop(topic, None)
+        if ours is not None and self._access.may_receive(sender, topic.encode()):
+            self._release(topic, ours)
         return False
-
-    async def _look_up(self, topic: str, publisher: UUID) -> list[TopicMessage[Any]]:
-        """Return a topic's deletions and current value, once one is from a publisher. Its question proves nothing."""
-        while True:
-            found = await self._topics.get(topic, None, None, exact=True, only_current=True)
-            found = [message for message in found if message.topic == topic]
-            if any(message.publisher.uuid == publisher for message in found):
-                return found
-            await asyncio.sleep(_LOOKUP_PAUSE)
 
     async def _publish(self, topic: str, message: tuple[int, bytes], deadline: Callable[[], float]) -> None:
         encoding, content = message
@@ -113,7 +138,8 @@ class Retainer:
                 await self._topics.wait_for_room(topic, len(content))
         except TimeoutError:
             raise NotStored(
-                topic, "it was not sent, because a subscriber of the topic is too far behind"
+                topic,
+                "it was not sent in time, because a subscriber of the topic is still connecting or too far behind",
             ) from None
         batcher.publish(topic, content, encoding | WAITED, 1)
 

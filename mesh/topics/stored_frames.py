@@ -1,4 +1,4 @@
-"""Encodes and decodes STORED and HISTORY frames, which carry the messages that keepers store."""
+"""Encodes and decodes STORED, RETAINED and HISTORY frames, which carry the messages that keepers store."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import msgspec
 
 from ..peer import Peer
 from .current import as_undated, is_undated
-from .message import TopicMessage, message_of
+from .message import Role, TopicMessage, message_of
 from .properties import KEEP
 from .wire import HEAD, MAX_TIME, STAMP, Kind
 
@@ -36,16 +36,17 @@ def _on_wire(sent: int, shift: int) -> int:
 
 
 def stored_frame(subscription_id: int, message: StoredMessage, shift: int) -> bytes:
-    """Encode a STORED frame. `shift` converts this machine's time to that of the node's timestamps."""
+    """Encode a STORED or RETAINED frame. `shift` converts this machine's time to that of the node's timestamps."""
     topic = message.topic.encode()
     name = message.name.encode()[:_MAX_NAME_BYTES]
     origin = _STORED.pack(message.uuid.bytes, len(name)) + name + _SENT.pack(_on_wire(message.sent, shift))
     head = HEAD.pack(Kind.MESSAGE, len(topic)) + topic + STAMP.pack(message.published, message.encoding)
-    return bytes((Kind.STORED,)) + _ID.pack(subscription_id) + origin + head + message.data
+    kind = Kind.RETAINED if message.role is Role.RETAINED else Kind.STORED
+    return bytes((kind,)) + _ID.pack(subscription_id) + origin + head + message.data
 
 
 def read_stored(frame: bytes, at: int) -> tuple[Peer, int, bytes]:
-    """Decode a STORED frame from offset `at` into the publisher, the time by the keeper's clock, and the message."""
+    """Decode such a frame from offset `at` into the publisher, the time by the keeper's clock, and the message."""
     uuid, name_length = _STORED.unpack_from(frame, at)
     name_at = at + _STORED.size
     sent_at = name_at + name_length

@@ -7,6 +7,7 @@ The frames that deliver messages are in `log/frames.py`.
     from the publisher; integers are in network byte order
     STORED     9  subscription(4) uuid(16) length(1) name       a value from a keeper
                   sent(8) MESSAGE
+    RETAINED  29  as STORED                                     one of `retain`, whose writer is running
     HISTORY   23  subscription(4) MessagePack                   many messages from a keeper
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
     TRAFFIC   84  subscription(4) time(8) MessagePack           a `TrafficReport`, once a second
@@ -67,6 +68,7 @@ class Kind(enum.IntEnum):
     HISTORY = 23
     TOMBSTONE = 27
     WITHDRAWN = 28
+    RETAINED = 29
     ANSWER = 81
     CONFIRM = 82
     CONFIRMED = 83

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 from itertools import groupby
+from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, cast
 
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from covey.logs import get_logger
 
 from ...peer import Peer
-from ..current import as_undated
+from ..current import as_undated, is_last_words, is_retained
 from ..inbox import MAX_DELAY, Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
@@ -196,7 +197,7 @@ class Delivery:
     # -- keepers and traffic reports
 
     def handle_stored(self, subscription: Inbox[Any], frame: bytes) -> None:
-        """Handle a STORED or HISTORY frame."""
+        """Handle a STORED, RETAINED or HISTORY frame."""
 
         def is_wanted(topic: bytes) -> bool:
             if not self._may_receive(subscription, topic):
@@ -223,10 +224,22 @@ class Delivery:
             )
             if sent == AGE_IS_UNKNOWN:
                 stored = as_undated(stored)
-            subscription.put_stored(
-                stored, self._manager.prepare_for_stored(subscription, publisher.uuid, message.published)
-            )
+            self._put_stored(subscription, stored, is_writer_running=frame[0] == Kind.RETAINED)
         self._backpressure.apply(subscription)
+
+    def _put_stored(
+        self, subscription: Inbox[Any], message: TopicMessage[Any], *, is_writer_running: bool
+    ) -> None:
+        manager = self._manager
+        position = inf
+        if not is_writer_running:
+            position = manager.prepare_for_stored(subscription, message.publisher.uuid, message.published)
+        if is_retained(message):
+            manager.retained.offer(subscription, message, is_writer_running=is_writer_running)
+            return
+        if is_last_words(message) and position != inf:
+            manager.retained.discard(subscription, message)
+        subscription.put_stored(message, position)
 
     def handle_report(self, subscription: Inbox[Any], frame: bytes) -> None:
         """Handle a TRAFFIC frame."""

@@ -29,6 +29,7 @@ from ..message import TopicMessage
 from ..tombstones import TombstoneLog
 from .interests import Interests
 from .registry import Registry
+from .retained import RetainedCopies
 from .state import StreamState
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ class SubscriptionManager(Registry):
     Attributes:
         changed: wakes tasks that wait until subscriptions are complete.
         interests: tells publishers the patterns of the subscriptions.
+        retained: delivers the keepers' copies of values from `retain`.
     """
 
     def __init__(
@@ -88,6 +90,7 @@ class SubscriptionManager(Registry):
         self._waiting: dict[UUID, Progress] = {}
         """The progress at the peers that get a connection only when they solicit this node."""
         self.interests = Interests(self.host, self._connect_if_subscribed)
+        self.retained = RetainedCopies(self)
         self._early_answers: BoundedTable[UUID, InterestAnswer] = BoundedTable(_MAX_DEPARTED)
         """The answers of nodes that have been met, but have not entered yet."""
         self._owed: BoundedTable[UUID, dict[int, int]] = BoundedTable(_MAX_DEPARTED)
@@ -164,8 +167,7 @@ class SubscriptionManager(Registry):
 
     async def _wait_for_peers(self, subscription: Inbox[Any], is_needed: Callable[[UUID], bool]) -> None:
         def is_pending(uuid: UUID) -> bool:
-            connection = self._connections.get(uuid)
-            progress = self._waiting.get(uuid) if connection is None else connection.progress
+            progress = self.progress_at(uuid)
             if self._closed or progress is None:
                 return False
             return not progress.stream(subscription).is_complete and is_needed(uuid)
@@ -230,6 +232,11 @@ class SubscriptionManager(Registry):
         """Return `Connection.heard_at` for a publisher."""
         connection = self._connections.get(uuid)
         return -inf if connection is None else connection.heard_at
+
+    def progress_at(self, publisher: UUID) -> Progress | None:
+        """Return what this node has received from a peer that is present."""
+        connection = self._connections.get(publisher)
+        return self._waiting.get(publisher) if connection is None else connection.progress
 
     def position_of(self, publisher: UUID, subscription: Inbox[Any]) -> float:
         """Return the timestamp up to which a subscription gets a publisher's messages from the publisher itself."""
@@ -630,6 +637,7 @@ class SubscriptionManager(Registry):
         """End every subscription and connection."""
         self._closed = True
         self.interests.close()
+        self.retained.close()
         self._review_timer.cancel()
         self.changed.wake_all()
         for subscription in self.subscriptions:

@@ -176,7 +176,7 @@ class Protocol(ABC):
             return
         if kind == Kind.TRAFFIC:
             self._delivery.handle_report(subscription, frame)
-        elif kind in (Kind.STORED, Kind.HISTORY):
+        elif kind in (Kind.STORED, Kind.RETAINED, Kind.HISTORY):
             self._note_answer(subscription)
             self._delivery.handle_stored(subscription, frame)
         elif kind == Kind.COMPLETE:

@@ -97,7 +97,7 @@ def store_all(store, messages):
 
 
 def served(store):
-    return [as_message(row) for page in store.newest(b"", lambda topic, uuid: True) for row in page]
+    return [as_message(row) for page in store.newest(b"", lambda topic: True) for row in page]
 
 
 @pytest.mark.parametrize("case", [case for case in CASES if "run" not in case])

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.current import current_of, is_deleted, is_same, rank, sent_of
+from covey.mesh.topics.current import current_of, is_deleted, is_newer, is_retained, is_same, rank, sent_of
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
@@ -55,6 +55,7 @@ class KeptValues:
         is_refused = value is not None and sent_of(value) <= self._stored_after.get(hash(topic), -1)
         if value is None or is_refused or self._bytes + _size(value) > MAX_BYTES:
             return previous is not None
+        self._remove_replaced(value)
         self._stored[topic] = value
         self._bytes += _size(value)
         return previous is None or not is_same(previous, value)
@@ -74,7 +75,7 @@ class KeptValues:
     def add(self, message: TopicMessage[Any]) -> bool:
         """Store a value, unless it is outdated; return False if there is no room for it."""
         topic = message.topic
-        node = message.sender.uuid
+        node = message.publisher.uuid
         known = self._by_topic.get(topic, {}).get(node)
         outdated_until = known.published if known else self._forgotten.get(hash((topic, node)), -1)
         if message.published <= outdated_until:
@@ -82,6 +83,7 @@ class KeptValues:
         self._remove(topic, node)
         if self._bytes + _size(message) > MAX_BYTES:
             return False
+        self._remove_replaced(message)
         self._by_topic.setdefault(topic, {})[node] = message
         self._by_node.setdefault(node, set()).add(topic)
         self._bytes += _size(message)
@@ -102,6 +104,17 @@ class KeptValues:
             for topic in topics:
                 self._remove(topic, node)
         return absent
+
+    def _remove_replaced(self, successor: TopicMessage[Any]) -> None:
+        """Drop the earlier values of `retain`. Their writers have released them, so only a keeper brings one back."""
+        for node, value in [*self._by_topic.get(successor.topic, {}).items()]:
+            if (
+                is_retained(value)
+                and successor.keep
+                and is_newer(successor, value)
+                and not is_same(successor, value)
+            ):
+                self._remove(value.topic, node)
 
     def _remove(self, topic: str, node: UUID) -> None:
         values = self._by_topic.get(topic, {})

@@ -280,6 +280,7 @@ class Ingress:
                 subscription = inbox_of(self._node.subscribe(pattern))
                 subscription.wants_current = False  # `Retention` compares the values of publishers.
                 subscription.ledger.on_forget = self._retention.withdraw
+                subscription.ledger.on_return = self._recheck
                 subscription.behind_changed = partial(self._behind_changed, cover)
                 cover.subscription = aiter(subscription)
         if cover.subscription is not None:

@@ -58,7 +58,7 @@ def newest(store: MessageStore, prefix: bytes = b"") -> dict[str, int]:
     """Return the number of the newest message of each topic."""
     return {
         message.topic: message.published
-        for page in store.newest(prefix, lambda _topic, _uuid: True)
+        for page in store.newest(prefix, lambda _topic: True)
         for message in page
     }
 
@@ -512,7 +512,7 @@ def test_skipping_topics_by_their_literals_loses_no_match(tmp_path: Path) -> Non
     with opened(tmp_path / "a.db") as store:
         store.add([message(topic, 1) for topic in topics])
         for pattern in [random_pattern(rng) for _ in range(200)]:
-            pages = store.newest(pattern.prefix, lambda _topic, _uuid: True, None, pattern.literals)
+            pages = store.newest(pattern.prefix, lambda _topic: True, None, pattern.literals)
             found = {message.topic for page in pages for message in page}
             assert found >= {topic for topic in topics if pattern.matches(topic.encode())}
             assert all(literal in topic.encode() for topic in found for literal in pattern.literals)
@@ -593,7 +593,7 @@ def test_skipping_identical_copies_changes_no_result(
         with opened(tmp_path / name) as store:
             for commit in commits:
                 found += [store.add(commit), store.take_unannounced()]
-                pages = store.newest(b"", lambda _topic, _uuid: True)
+                pages = store.newest(b"", lambda _topic: True)
                 found += [(one.id, is_undated(one.sent)) for page in pages for one in page]
         return found
 
