@@ -554,6 +554,26 @@ async def test_the_current_values_of_a_keeper_are_retained_but_not_its_events(
     await becomes_retained(mosquitto, {})
 
 
+@pytest.mark.parametrize("is_bridge_first", [False, True])
+async def test_a_value_of_retain_is_retained_until_it_is_replaced(
+    mosquitto, bridges, robot, loopback, tmp_path, is_bridge_first
+):
+    async with covey.Node("controller", interface=loopback) as controller:
+        async with robot.keeper("house/**", tmp_path / "keeper.db"):
+            if is_bridge_first:
+                await bridges(mosquitto)
+            await controller.wait_subscribed("house/target", count=1 + is_bridge_first, timeout=60)
+            await controller.retain("house/target", b"18", timeout=60)
+            if not is_bridge_first:
+                await bridges(mosquitto)
+            await becomes_retained(mosquitto, {"house/target": b"18"})
+            async with covey.Node("panel", interface=loopback) as panel:
+                await panel.wait_subscribed("house/target", count=2, timeout=60)
+                await panel.retain("house/target", b"21", timeout=60)
+            await becomes_retained(mosquitto, {"house/target": b"21"})
+        await becomes_retained(mosquitto, {})
+
+
 async def test_a_keeper_does_not_bring_back_what_was_cleared_while_no_bridge_ran(
     mosquitto, bridges, robot, tmp_path
 ):
