@@ -6,11 +6,10 @@ It never waits. `covey.proxy` drives it from tasks, and the pyzmq backend from a
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
-from itertools import chain, repeat
+from itertools import repeat
 from struct import Struct
-from typing import Any, cast
+from typing import Any
 
 from covey.errors import CoveyError, SocketClosed, UsageError, WouldBlock
 from covey.transports.link import Message
@@ -89,9 +88,10 @@ class End:
         pipes = self.socket._pipes
         corked: list[Pipe] = []
         if len(pipes) <= _PEERS_PER_MESSAGE * len(messages):
-            corked = [pipe for pipe in pipes if not pipe._scheduled]
-        for pipe in corked:
-            pipe._scheduled = True
+            for pipe in pipes:
+                if not pipe._scheduled:
+                    pipe._scheduled = True  # The pipe then leaves the flush to this method.
+                    corked.append(pipe)
         try:
             count, error = self._queue(messages)
             self.socket.give_out()
@@ -161,8 +161,9 @@ class Route:
         """Return the end that has no room for the next message, if any."""
         if not self.target.has_room:
             return self.target
-        needs_copy = self.capture is not None and not self._copied
-        return self.capture if needs_copy and not cast("End", self.capture).has_room else None
+        if self.capture is None or self._copied or self.capture.has_room:
+            return None
+        return self.capture
 
     def forward(self) -> None:
         """Forward one batch, or as much of it as fits.
@@ -222,12 +223,12 @@ class Route:
         raise error
 
     def _count(self, messages: list[Message]) -> None:
-        kinds = {*map(type, messages)}
-        frames: Sequence[Any] = messages
-        if kinds == {list}:
-            frames = [*chain.from_iterable(messages)]
-        elif list in kinds:
-            frames = [*chain.from_iterable(map(frames_of, messages))]
+        frames: list[bytes] = []
+        for message in messages:
+            if isinstance(message, bytes):
+                frames.append(message)
+            else:
+                frames += message
         self.frame_count += len(frames)
         self.byte_count += sum(map(len, frames))
 

@@ -64,6 +64,18 @@ def test_a_loop_shows_its_selector(kind):
         assert internals.uses_select(loop) == (kind is selectors.SelectSelector)
 
 
+def test_a_reader_can_be_called_without_running_its_loop():
+    selector, calls = selectors.DefaultSelector(), []
+    one, other = internals.socket_pair()
+    with closing(asyncio.SelectorEventLoop(selector)) as loop, one, other:
+        loop.add_reader(one, calls.append, "read")
+        key = selector.get_key(one)
+        internals.call_reader(key)
+        loop.remove_reader(one)
+        internals.call_reader(key)
+    assert calls == ["read"]
+
+
 @pytest.mark.integration
 async def test_a_process_has_a_transport_with_its_pipes():
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", "", stdout=subprocess.PIPE)

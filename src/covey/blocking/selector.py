@@ -43,6 +43,11 @@ class Selector(_default()):  # type: ignore[misc]
         is_limited = isinstance(self, selectors.SelectSelector)
         self.select = partial(wait, self._select_parts if is_limited else super().select)
 
+    def select_now(self) -> Ready:
+        """Return the ready keys, without waiting and without the callback."""
+        ready: Ready = super().select(0)
+        return ready
+
     def modify(self, fileobj: Any, events: int, data: Any = None) -> Any:
         """Change the events or the data of a key."""
         self.changes += 1

@@ -6,24 +6,17 @@ They use the sockets' cores, not the methods of pyzmq's classes, which return fu
 from __future__ import annotations
 
 from contextlib import suppress
-from math import inf
-from time import monotonic
 from typing import Any
 
 from zmq.constants import SocketType
 
-from covey.blocking.signals import Interrupted, Lock
+from covey.blocking.loop_group import LoopGroup
 from covey.errors import WouldBlock
 from covey.messaging.forwarding import End, Forwarder, Route, frames_of
-from covey.native import POLLIN, native
 from covey.transports.link import Message
 
-from .core import Core
 from .errors import translated
 from .socket import Socket
-
-_MAX_WAIT = 3600.0
-"""Longest single wait in seconds, because `poll` refuses a timeout of several weeks."""
 
 
 def proxy(frontend: Any, backend: Any, capture: Any = None) -> int:
@@ -39,11 +32,11 @@ def device(device_type: int, frontend: Any, backend: Any = None) -> int:
 def proxy_steerable(frontend: Any, backend: Any, capture: Any = None, control: Any = None) -> int:
     """Forward messages as `proxy` does; `control` receives the commands PAUSE, RESUME, STATISTICS and TERMINATE."""
     with translated:
-        running = _Device(control)
-        front = running.add(frontend)
-        back = running.add(backend)
-        copies = running.add(capture) if isinstance(capture, Socket) else None
-        return running.run(Forwarder(Route(front, back, copies), Route(back, front, copies)))
+        front = _end(frontend)
+        back = _end(backend)
+        copies = _end(capture) if isinstance(capture, Socket) else None
+        forwarder = Forwarder(Route(front, back, copies), Route(back, front, copies))
+        return _run(forwarder, [frontend, backend, capture], control)
 
 
 def monitored_queue(
@@ -51,13 +44,12 @@ def monitored_queue(
 ) -> int:
     """Forward messages, with copies to `mon_socket`. Each copy starts with a frame that gives its direction."""
     with translated:
-        running = _Device()
-        front = running.add(in_socket)
-        back = running.add(out_socket)
-        copies = running.add(mon_socket)
+        front = _end(in_socket)
+        back = _end(out_socket)
+        copies = _end(mon_socket)
         inbound = _MonitoredRoute(front, back, copies, in_prefix)
         outbound = _MonitoredRoute(back, front, copies, out_prefix)
-        return running.run(Forwarder(inbound, outbound))
+        return _run(Forwarder(inbound, outbound), [in_socket, out_socket, mon_socket])
 
 
 class _MonitoredRoute(Route):
@@ -79,86 +71,50 @@ class _MonitoredRoute(Route):
         return [[self._prefix, *frames_of(message)] for message in messages]
 
 
-class _Device:
-    """Runs a forwarder in the calling thread, and with it the event loops of all its sockets."""
+def _end(socket: Socket) -> End:
+    core = socket._open()
+    return End(core.socket, core.loop)
 
-    def __init__(self, control: Any = None) -> None:
-        self._cores: dict[int, Core] = {}
-        """The sockets, by the descriptors of their loops."""
-        self._poller = native("select", "poll")()
-        self._signal_guard = Lock()
-        """Defers Ctrl-C until the helper has the loops back. It could not close the sockets otherwise."""
-        self._control = self._watch(control) if isinstance(control, Socket) else None
 
-    def add(self, socket: Socket) -> End:
-        """Add a socket that the forwarder uses."""
-        core = self._watch(socket)
-        return End(core.socket, core.loop)
-
-    def _watch(self, socket: Socket) -> Core:
-        core = socket._open()
+def _run(forwarder: Forwarder, sockets: list[Any], control: Any = None) -> int:
+    """Forward messages in this thread until TERMINATE, and return 0 as libzmq does."""
+    forwarder.check_capture()
+    cores = [socket._open() for socket in (*sockets, control) if isinstance(socket, Socket)]
+    for core in cores:
         core.check()
         core.settle(None)  # What the program has already sent or read ahead comes first.
-        self._cores[core.loop.descriptor] = core
-        self._poller.register(core.loop.descriptor, POLLIN)
-        return core
-
-    def run(self, forwarder: Forwarder) -> int:
-        """Forward messages until TERMINATE, and return 0 as libzmq does."""
-        forwarder.check_capture()
-        try:
+    loops = LoopGroup(core.loop for core in cores)
+    commands = _end(control) if isinstance(control, Socket) else None
+    is_idle = False
+    try:
+        with loops.taken_from_helper():
             while not forwarder.is_stopped:
-                self._run_loops(forwarder)
-                if self._has_command():
-                    self._obey(forwarder)
-                for route in _ready_routes(forwarder):
-                    route.forward()
-        finally:
-            forwarder.give_back()
-        return 0
-
-    def _has_command(self) -> bool:
-        return self._control is not None and self._control.socket.can_receive
-
-    def _obey(self, forwarder: Forwarder) -> None:
-        assert self._control is not None
-        control = self._control.socket
-        # A reply that finds no room has no reader, and must not stop the messages.
-        with self._control.loop, suppress(WouldBlock):
-            if reply := forwarder.obey(control, control.recv_multipart_nowait()):
-                control.send_multipart_nowait(reply)
-
-    def _run_loops(self, forwarder: Forwarder) -> None:
-        """Run each event loop that has work. Wait for one, unless the forwarder can go on."""
-        with self._signal_guard:
-            readable = self._poll(forwarder)
-        now = monotonic()
-        for descriptor, core in self._cores.items():
-            core.check()
-            if descriptor in readable or core.loop.due <= now:
-                core.poll_events()
-
-    def _poll(self, forwarder: Forwarder) -> dict[int, int]:
-        """Return the events of the loops' descriptors."""
-        cores = self._cores.values()
-        for core in cores:
-            core.loop.begin_poll()
-        try:
-            due = inf
-            for core in cores:
-                core.check()
-                due = min(due, core.loop.due)
-            can_go_on = self._has_command() or _ready_routes(forwarder)
-            timeout = 0.0 if can_go_on else min(max(0.0, due - monotonic()), _MAX_WAIT)
-            return dict(self._signal_guard.wait(self._poller.poll, timeout * 1000))
-        except Interrupted:
-            return {}
-        finally:
-            for core in cores:
-                core.loop.end_poll()
+                loops.run_once(may_wait=is_idle)
+                for core in cores:
+                    core.check()
+                if commands is not None and commands.socket.can_receive:
+                    _obey(forwarder, commands)
+                    is_idle = False
+                else:
+                    is_idle = forwarder.is_paused or not _forward(forwarder)
+    finally:
+        forwarder.give_back()
+    return 0
 
 
-def _ready_routes(forwarder: Forwarder) -> list[Route]:
-    if forwarder.is_paused or forwarder.is_stopped:
-        return []
-    return [route for route in forwarder.routes if route.has_messages and route.full_end() is None]
+def _obey(forwarder: Forwarder, control: End) -> None:
+    # A reply that finds no room has no reader, and must not stop the messages.
+    with control.loop, suppress(WouldBlock):
+        if reply := forwarder.obey(control.socket, control.socket.recv_multipart_nowait()):
+            control.socket.send_multipart_nowait(reply)
+
+
+def _forward(forwarder: Forwarder) -> bool:
+    """Forward a batch in each direction, and return whether more may be ready at once."""
+    has_more = False
+    for route in forwarder.routes:
+        if route.has_messages and route.full_end() is None:
+            route.forward()
+            # A REP that has answered can receive a waiting request, without any event.
+            has_more = has_more or route.has_messages or route.target.is_lockstep
+    return has_more
