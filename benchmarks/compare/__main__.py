@@ -1,8 +1,10 @@
 """Runs the same random, ordinary workloads on two versions of covey, and prints the figures that differ by over half.
 
-A seed chooses a farm of workers or a set of topics, with its values, rates and links. Each version runs it in its own
-simulator, in virtual time, so the figures do not depend on the machine's load. Packets and Python calls are those of
-all nodes, for each call or delivered message. A worse figure is a lead to follow, so it does not set the exit status.
+A seed chooses a farm of workers or a set of topics, with its values, rates and links. Topics may have `wait=True`, and
+one outage. Each version runs the workload in its own simulator, in virtual time, so the figures do not depend on the
+machine's load. Packets and Python calls are those of all nodes, for each call or delivered message. A viewer's frames
+are the share of the messages that a second subscription with `latest` or `max_age` gets. A worse figure is a lead to
+follow, so it does not set the exit status.
 """
 
 from __future__ import annotations
@@ -24,7 +26,14 @@ from typing import Any
 _ROOT = Path(__file__).parents[2]
 _LAST_RELEASE = "e159cee4"
 _FACTOR = 1.5
-_NEGLIGIBLE = {"delay, ms": 5, "losses": 2, "packets": 0.5, "peak memory, MB": 20, "Python calls": 5}
+_NEGLIGIBLE = {
+    "delay, ms": 5,
+    "frames, %": 2,
+    "losses": 2,
+    "packets": 0.5,
+    "peak memory, MB": 20,
+    "Python calls": 5,
+}
 """By the end of a figure's name, the differences that are ignored, because a ratio of tiny figures means nothing."""
 
 
@@ -67,7 +76,7 @@ def _results(tree: Path, seeds: range) -> Iterator[Iterator[dict[str, Any]]]:
 
 def _cost_ratio(name: str, old: float, new: float) -> float:
     """Return how many times worse the new figure is."""
-    if "throughput" in name:
+    if "throughput" in name or "frames" in name:
         old, new = new, old
     if old == new:
         return 1.0
@@ -109,7 +118,7 @@ def _report(seeds: range, olds: Iterator[dict[str, Any]], news: Iterator[dict[st
             verdicts[verdict].add(seed)
             print(f"  {verdict:6} {text}", flush=True)
         kind = "farms" if "workers" in new["spec"] else "topics"
-        for name in ("delay, ms", "throughput, 1/s", "packets", "Python calls"):
+        for name in ("delay, ms", "throughput, 1/s", "viewer's frames, %", "packets", "Python calls"):
             before = old.get("figures", {}).get(name)
             after = new.get("figures", {}).get(name)
             if before and after:

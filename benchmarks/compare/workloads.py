@@ -157,7 +157,7 @@ def choose(seed: int) -> Spec:
         }
     kind = random.choice(["bytes"] * 5 + ["dict", "model", "unions"])
     mbit = random.choice([20, 100, 1000])
-    return {
+    spec: Spec = {
         "rtt": rtt,
         "mbit": mbit,
         "subscribers": random.choice([1, 1, 2, 5]),
@@ -171,7 +171,10 @@ def choose(seed: int) -> Spec:
         "overlap": random.choice([None, None, {}, {"latest": True}, {"max_age": 1}]),
         "late_subscriptions": random.choice([1, 50]),
         "one_machine": mbit == 1000 and random.choice([False, True]),
+        "wait": random.random() < 0.4,
     }
+    outage = random.choice([0, 0, 0, 0.5, 3])
+    return spec | {"outage": 0 if spec["one_machine"] else outage}
 
 
 def correct_simulator() -> None:
@@ -413,8 +416,19 @@ class Publisher:
                 number = len(self.sent_at)
                 self.sent_at.append(self._world.now)
                 topic = f"data/{number % self._spec['topics']}"
-                await self.process.node.publish(topic, numbered(self.value, number), keep=self._spec["keep"])
+                value = numbered(self.value, number)
+                await self.process.node.publish(
+                    topic, value, keep=self._spec["keep"], wait=self._spec["wait"]
+                )
             await asyncio.sleep(self._interval)
+
+    async def suffer_outage(self) -> None:
+        """Lose all packets for the seconds of the workload's outage, after a quarter of the measured messages."""
+        if not self._spec["outage"]:
+            return
+        await asyncio.sleep(self.seconds / 4)
+        with self._world.drop(lambda _packet, _host: True):
+            await asyncio.sleep(self._spec["outage"])
 
 
 class Subscribers:
@@ -426,6 +440,7 @@ class Subscribers:
         self._spec = spec
         self._publisher = publisher
         self._delays: list[float] = []
+        self._viewed = 0
         self._last_arrival = math.inf
         self._complete = asyncio.Event()
 
@@ -446,19 +461,23 @@ class Subscribers:
         value = self._publisher.value
         typed = {"type": type(value)} if isinstance(value, BaseModel) else {}
         subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **typed))
-        reader.run(self._read(subscription, is_measured=True))
+        reader.run(self._record(subscription))
         if (options := self._spec["overlap"]) is not None:
             subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **options))
-            reader.run(self._read(subscription, is_measured=False))
+            reader.run(self._view(subscription))
 
-    async def _read(self, subscription: covey.Subscription, *, is_measured: bool) -> None:
+    async def _record(self, subscription: covey.Subscription) -> None:
         async for message in subscription:
             number = number_of(message.value)
-            if is_measured and number in self._publisher.measured:
+            if number in self._publisher.measured:
                 self._last_arrival = self._world.now
                 self._delays.append(self._world.now - self._publisher.sent_at[number])
                 if len(self._delays) == self.expected:
                     self._complete.set()
+
+    async def _view(self, subscription: covey.Subscription) -> None:
+        async for message in subscription:
+            self._viewed += number_of(message.value) in self._publisher.measured
 
     async def drain(self) -> None:
         """Wait for the messages that are still on their way."""
@@ -467,11 +486,14 @@ class Subscribers:
 
     def figures(self, began: float) -> Figures:
         """Return what these programs experienced since the measurement began."""
-        return {
+        figures = {
             "delay, ms": 1000 * fmean(self._delays or [0]),
             "throughput, 1/s": len(self._delays) / (self._last_arrival - began),
             "losses": self.expected - len(self._delays),
         }
+        if self._spec["overlap"]:  # Without options, the second subscription is no viewer.
+            figures["viewer's frames, %"] = 100 * self._viewed / self.expected
+        return figures
 
 
 async def topics(world: World, link: Link, spec: Spec) -> Figures:
@@ -492,9 +514,10 @@ async def topics(world: World, link: Link, spec: Spec) -> Figures:
     publisher.begin_measuring()
     began = world.now
     meter = Meter(world)
-    await publishing
+    await asyncio.gather(publishing, publisher.suffer_outage())
     await subscribers.drain()
     meter.stop()
+    await asyncio.sleep(1)  # A viewer's last frames may follow those of the ordinary subscription.
     figures = meter.figures(subscribers.expected) | subscribers.figures(began)
     if spec["keep"]:
         count = min(spec["late_subscriptions"], spec["topics"], len(publisher.sent_at))
