@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from typing import Final
 from uuid import UUID
 
@@ -29,8 +30,8 @@ class Newcomers:
         self._has_discovered = False
         self._checked_bytes = 0
         """The value of `Recent.added_bytes` at the end of the last check."""
-        self._topics: dict[str, int] = {}
-        """For each topic with such messages, that value at its last one."""
+        self._topics: OrderedDict[str, int] = OrderedDict()
+        """For each topic with such messages in the recent batches, that value at its last one; oldest first."""
         self._needs_from: dict[UUID, int] = {}
         """For each newcomer, that value at the last check that had not found it yet."""
         self._deadlines: dict[UUID, float] = {}
@@ -39,11 +40,20 @@ class Newcomers:
     def note_messages(self, name: str, size: int) -> bool:
         """Record that this many bytes are about to be published on a topic, and return whether to `wait` first."""
         recent = self._recent
-        self._topics[name] = recent.added_bytes
+        if self._topics.get(name) != recent.added_bytes:
+            self._release_topics()
+            self._topics[name] = recent.added_bytes
+            self._topics.move_to_end(name)
         is_check_due = (
             _CHECKS_PER_TURNOVER * (recent.added_bytes + size - self._checked_bytes) > recent.max_size
         )
         return is_check_due and 2 * (recent.size + size) > recent.max_size
+
+    def _release_topics(self) -> None:
+        """Forget the topics whose last messages have left the recent batches."""
+        released = self._recent.added_bytes - self._recent.size
+        while self._topics and next(iter(self._topics.values())) < released:
+            self._topics.popitem(last=False)
 
     async def wait(self, size: int) -> None:
         """Wait for the newcomers whose messages this many more bytes would endanger. Each gets its time only once."""
@@ -51,8 +61,6 @@ class Newcomers:
             await _enter_own_task()
             await self._host.wait_for_discovery()
             self._has_discovered = True
-        released = self._recent.added_bytes - self._recent.max_size
-        self._topics = {name: added for name, added in self._topics.items() if added >= released}
         began = self._clock()
         if self._endangered(size, began):
             await _enter_own_task()
