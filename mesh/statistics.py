@@ -19,7 +19,8 @@ class NodeStatistics(Value):
     published_to: int
     """Copies queued for subscribers."""
     publish_dropped: int
-    """Copies that were dropped because a subscription's queue at this node was full, or because this node left."""
+    """Copies that may not have arrived: a subscription's queue at this node was full, this node left, or messages with
+    `wait=True` lost their subscriber. Subscriptions with `latest` or `max_age` do not count."""
     received: int
     """Received topic messages."""
     received_dropped: int

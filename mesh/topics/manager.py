@@ -129,6 +129,7 @@ class Topics:
         self._closing: dict[asyncio.Future[None], Inbox[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
         self._local = LocalDelivery(self.publication.batcher, self._subscribing.wills, host)
+        self.publication.uploads.has_own_subscription = self._local.has_ordinary
 
     # -- publishing
 

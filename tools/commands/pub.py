@@ -112,9 +112,11 @@ def command(
     DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
     one message. Without DATA the message is empty. The command first waits up to --wait seconds for a subscriber of
     TOPIC, and longer for nodes that it knows of but that are still connecting, as on a slow link. Lines are sent only
-    as fast as the slowest subscriber reads them. The exit status is 1 if a message reached no node, or if a subscriber
-    did not connect or did not confirm every message. With --retain, it is also 1 if no keeper has stored the value,
-    or if a keeper or broker has failed to.
+    as fast as the slowest subscriber reads them. The exit status is 1 if a message reached no node, if a subscriber
+    did not connect, died or stopped answering, or if the last subscriber left before it had every message. One that
+    leaves while another remains does not count, nor does one that asks only for the latest or for fresh messages.
+    A subscriber may have received a message without processing it. With --retain, the status is also 1 if no keeper
+    has stored the value, or if a keeper or broker has failed to.
     """
     if keep and retain:
         raise click.UsageError("--keep stays running and --retain exits; give only one of them")

@@ -16,7 +16,7 @@ from covey.version import __version__
 COUNTERS = {
     "published": "Messages published to topics.",
     "published_to": "Copies of published messages queued for subscribers.",
-    "publish_dropped": "Copies dropped because a subscriber was too slow.",
+    "publish_dropped": "Copies dropped because a subscriber was too slow, cut off or gone.",
     "received": "Topic messages received.",
     "received_dropped": "Received topic messages dropped because the program did not read them.",
     "events_missed": "Events dropped because the program did not read them.",

@@ -67,7 +67,7 @@ class CursorOwner:
 
     Attributes:
         permits: returns whether it may receive a topic; None if it may receive all.
-        on_drop: called with the messages by topic that one of its cursors has dropped.
+        on_drop: called with the messages by topic that one of its cursors has dropped, unless that is a viewer's.
         loose_bytes: the size of the loose batches that its cursors have not sent.
         holders: by the `id` of each such batch, the number of those cursors.
         appended_bytes: the encoded size of all batches that its cursors were ever given. A shared batch counts once.
@@ -193,11 +193,11 @@ class Cursor:
         """Return whether other frames, such as a keeper's, are waiting among the messages."""
         return any(batch.reason is Reason.FRAMES for batch in self.unsent)
 
-    def count_waited(self) -> Counter[str]:
-        """Return by topic the messages with `wait=True` that the subscription has not acknowledged."""
+    def count_waited(self, after: int = 0) -> Counter[str]:
+        """Return by topic the messages with `wait=True` after a position that are not acknowledged."""
         counts = Counter[str]()
         for batch in (*self.sent, *self.unsent):
-            if batch.flags & WAITED and batch.until > self.acknowledged:
+            if batch.flags & WAITED and batch.until > max(after, self.acknowledged):
                 columns = batch.columns()
                 is_waited = (flags & (WAITED | EARLIER) == WAITED for flags in columns.all_flags())
                 counts.update(compress(columns.names(), is_waited))
@@ -388,7 +388,7 @@ class Cursor:
             last |= {name: number for name, number in batch.last.items() if number}
             self._account(batch, -1)
         survivors = self._survivors(batches, reason, is_final=is_final)
-        if reason is Reason.MISSED:
+        if reason is Reason.MISSED and not self.is_viewer:
             dropped = Counter[str]()
             for batch in batches:
                 dropped.update(batch.count_by_topic())

@@ -80,9 +80,14 @@ class Open(Frame, tag=2):
 
 
 class Close(Frame, tag=3):
-    """Ends a subscription."""
+    """Ends a subscription.
+
+    Attributes:
+        position: it has the publisher's messages up to this timestamp; None if the subscriber does not say.
+    """
 
     id: Number
+    position: Number | None = None
 
 
 class Ack(Frame, tag=4):

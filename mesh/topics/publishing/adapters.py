@@ -55,6 +55,7 @@ class ZmqSubscriber(Recipient):
     def __init__(self, pipe: Pipe, content: Content, tell_missed: Callable[[Pipe], None]) -> None:
         super().__init__(ANONYMOUS)
         self.pipe = pipe
+        self.name = pipe.address
         self._content = content
         self._log = content.log
         self._cursor = self._log.add_cursor(self, 0)

@@ -9,6 +9,7 @@
 | `recipient.py`, `recipients.py`, `content.py` | what those share, and who has yet to connect |
 | `prospects.py` | answers subscribers without a connection, and solicits them |
 | `newcomers.py` | makes `wait=True` wait for subscribers that have no cursor yet |
+| `uploads.py` | reports the `wait=True` messages that a closing subscription leaves behind |
 | `wills.py`, `will_confirmation.py` | last words |
 | `closing.py`, `pauses.py` | waits for delivery, and sends the final numbers |
 | `history.py`, `reporter.py` | a keeper's messages, and traffic reports |
@@ -17,7 +18,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any
@@ -59,8 +59,8 @@ class Publication:
     Attributes:
         socket: the one that subscribers connect to. The node's listener binds and closes it.
         batcher: takes the messages.
-        lost_receivers: the number of peers that have not confirmed all messages with `wait=True`, because they died
-            before the last one, or because `drain` gave up.
+        lost_receivers: the peers with an ordinary subscription that have not confirmed all messages with `wait=True`,
+            because they died before the last one, or because `drain` gave up.
     """
 
     def __init__(
@@ -75,6 +75,7 @@ class Publication:
         self.batcher = self.socket.batcher
         self.stored = self.socket.content.stored
         self.will_waiter = WillConfirmation(self.socket, host)
+        self.uploads = self.socket.uploads
         self.lost_receivers = 0
         self._host = host
         self._log = self.socket.log
@@ -84,10 +85,6 @@ class Publication:
         self._loop = asyncio.get_running_loop()
         self._expects_newcomers_until = 0.0
         self._is_holding = False
-        self._has_drained = False
-        """Whether `drain` has ended. Each subscriber then has its messages, or has been counted as lost."""
-        self._blocked = Counter[str]()
-        """By topic, the messages that are waiting for room. No cursor has them yet."""
         self._satisfied_deaths = 0
         """The subscribers that have died with all messages confirmed. They are lost only if another one follows."""
         self._newcomers = Newcomers(self.socket, host)
@@ -119,17 +116,18 @@ class Publication:
         size += count * _BYTES_PER_MESSAGE
         if self._newcomers.note_messages(name, size):
             await self._newcomers.wait(size)
+        blocked = self.uploads.blocked
         while self._is_congested(name):
             # No event reports that a subscriber has stopped reading.
             timer = self._loop.call_later(FROZEN_AFTER / 2, self.socket.changed.wake_all)
-            self._blocked[name] += count
+            blocked[name] += count
             try:
                 await self.socket.changed.wait()
             finally:
                 timer.cancel()
-                self._blocked[name] -= count
-                if not self._blocked[name]:
-                    del self._blocked[name]
+                blocked[name] -= count
+                if not blocked[name]:
+                    del blocked[name]
         self.lost_receivers += self._satisfied_deaths
         self._satisfied_deaths = 0
 
@@ -148,6 +146,7 @@ class Publication:
             return self._recipients.connecting(self._unflushed()) or behind
 
         await self.socket.wait_while(pending)
+        self.uploads.review()
         barrier.warn_of_abandoned()
 
     def _may_answer(self, recipient: Recipient) -> bool:
@@ -259,16 +258,20 @@ class Publication:
         """Stop serving a peer that has left, died or was expelled."""
         self._log.flush()
         session = self._recipients.sessions.get(uuid)
-        if has_died and session is not None and not self._has_drained:
+        if has_died and session is not None and not self.uploads.is_over:
             self._report_death(session)
         self.socket.handle_exited(uuid, has_died=has_died)
 
     def _report_death(self, session: Session) -> None:
         """Count and report what a dead subscriber has not confirmed, if it was to get `wait=True` messages."""
-        blocked = Counter({name: n for name, n in self._blocked.items() if session.wants(name.encode())})
-        if not blocked and not _lacks_waited(session):
-            if any(cursor.waited_until for cursor in session.cursors.values()):
+        cursors = session.ordinary_cursors()
+        blocked = self.uploads.blocked_for(cursors)
+        if not blocked and not _lacks_waited(session, cursors):
+            if any(cursor.waited_until for cursor in cursors):
                 self._satisfied_deaths += 1
+            viewers = [cursor for cursor in session.cursors.values() if cursor.is_viewer]
+            if self._is_holding and _lacks_waited(session, viewers):  # Leaving has waited for them too.
+                _warn_of_unconfirmed(session)
             return
         self.lost_receivers += 1
         if lost := self.socket.count_unconfirmed(session, blocked):
@@ -343,9 +346,11 @@ class Publication:
             barrier.poll, STALL_TIMEOUT + timeouts.STALL.at(slowest), self.socket.changed
         )
         for recipient in barrier.poll():
-            self.lost_receivers += 1
+            if any(cursor.waited_until for cursor in recipient.ordinary_cursors()):
+                self.lost_receivers += 1
             _warn_of_unconfirmed(recipient)
-        self._has_drained = True
+        self.uploads.review()
+        self.uploads.is_over = True
 
 
 def _warn_of_unconfirmed(recipient: Recipient) -> None:
@@ -358,8 +363,7 @@ def _lacks_messages(session: Session) -> bool:
     )
 
 
-def _lacks_waited(recipient: Recipient) -> bool:
-    cursors = recipient.cursors.values()
+def _lacks_waited(recipient: Recipient, cursors: Iterable[Cursor]) -> bool:
     return any(one.waited_until and not recipient.has_confirmed(one, one.messages_until) for one in cursors)
 
 

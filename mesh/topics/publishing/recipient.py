@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
@@ -53,6 +53,8 @@ class Recipient(CursorOwner, ABC):
         dropped: by topic, the messages that its cursors have dropped.
         presumed_lost: by topic, those that were counted as dropped at its death, although its cursors still have them.
         is_loss_reported: whether a warning has said that it may lack messages with `wait=True`.
+        written_off: the subscriptions that have closed or died and are accounted for, although their cursors remain.
+        on_close: called with the cursor of a subscription that closes, and the position that it has reached.
         delays: by subscription, the nanoseconds that its messages take, and the monotonic time of that report.
         was_cut_off: whether this node has closed its connection, or given it up, because it has stopped answering.
         is_plain: whether it is a plain SUB socket, and not a node.
@@ -71,6 +73,8 @@ class Recipient(CursorOwner, ABC):
         self.dropped = Counter[str]()
         self.presumed_lost = Counter[str]()
         self.is_loss_reported = False
+        self.written_off: set[int] = set()
+        self.on_close: Callable[[Cursor, int], None] = lambda _cursor, _position: None
         self.delays: dict[int, tuple[int, float]] = {}
         self.was_cut_off = False
         self._delivered = 0
@@ -102,6 +106,14 @@ class Recipient(CursorOwner, ABC):
     def wants(self, topic: bytes) -> bool:
         """Return whether one of its subscriptions matches a topic that it may receive."""
         return self.may_receive(topic) and any(pattern.matches(topic) for pattern in self.patterns.values())
+
+    def is_owed_all(self, cursor: Cursor) -> bool:
+        """Return whether it is a loss if one of its cursors does not deliver a message with `wait=True`."""
+        return not cursor.is_viewer and cursor.id not in self.written_off
+
+    def ordinary_cursors(self) -> list[Cursor]:
+        """Return the cursors for which `is_owed_all` holds."""
+        return [*filter(self.is_owed_all, self.cursors.values())]
 
     def delay_of(self, cursor: Cursor) -> int:
         """Return the nanoseconds that a subscription's messages have recently taken; 0 if they are prompt."""

@@ -149,7 +149,8 @@ class Session(Recipient):
         self.has_ended = False
         self.may_resume = True
         for subscription_id in self.patterns.keys() - self.unopened:
-            self._close(subscription_id)
+            self._unsubscribe(subscription_id)
+        self.written_off.clear()
         if not self.unopened:
             self._on_subscribed(self)
 
@@ -180,7 +181,11 @@ class Session(Recipient):
     def close_all(self) -> None:
         """End all its subscriptions."""
         for subscription_id in [*self.patterns]:
-            self._close(subscription_id)
+            self._unsubscribe(subscription_id)
+
+    def sent_until(self, cursor: Cursor) -> int:
+        """Return the position that a cursor has reached on its connection, or else on its last one."""
+        return self.last_sent.get(cursor.id, 0) if cursor.outlet is None else cursor.position
 
     def close_overfull(self) -> None:
         """End the cursors that have too many notices of evicted topics. The others may have `wait=True` messages."""
@@ -208,7 +213,7 @@ class Session(Recipient):
                 case Open() if not self.is_dismissed:
                     self._open(self.multiplexer, request)
                 case Close():
-                    self._close(request.id)
+                    self._unsubscribe(request.id, request.position)
                 case Clock():
                     self.write(encode(Clock(request.asked_at, self._log.now())))
                 case Memory():
@@ -347,11 +352,18 @@ class Session(Recipient):
         has_several = len(self.patterns) + self._has_watched > 1 or len(self.unopened) > 1
         return has_several and not self.is_local
 
+    def _unsubscribe(self, subscription_id: int, position: int | None = None) -> None:
+        """End a subscription for good. Unless it has stated its position, it is taken to have what was sent."""
+        if (cursor := self.cursors.get(subscription_id)) is not None:
+            self.on_close(cursor, self.sent_until(cursor) if position is None else position)
+        self._close(subscription_id)
+
     def _close(self, subscription_id: int) -> None:
         if self._content.unwatch(self, subscription_id):
             return
         self.patterns.pop(subscription_id, None)
         self.paused.discard(subscription_id)
+        self.written_off.discard(subscription_id)
         self.delays.pop(subscription_id, None)
         self._stored_until.pop(subscription_id, None)
         if (cursor := self.cursors.get(subscription_id)) is not None:

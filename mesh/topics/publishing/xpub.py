@@ -41,6 +41,7 @@ from .prospects import Prospects
 from .recipient import ANONYMOUS, Recipient
 from .recipients import Recipients
 from .session import Session
+from .uploads import Uploads
 
 if TYPE_CHECKING:
     from .reporter import CounterReporter
@@ -133,6 +134,7 @@ class PublisherSocket(Socket):
         self.prospects = Prospects(
             self.content, self.recipients, host, session_of=self._session_of, release=self._release
         )
+        self.uploads = Uploads(self.recipients, host, self._count_dropped)
         self.changed = WaitQueue()
         self.is_leaving = False
         self.accepts_requests = True
@@ -207,6 +209,7 @@ class PublisherSocket(Socket):
             )
             session.name = self._host.name_of(uuid)
             session.on_drop = partial(self._count_dropped, session)
+            session.on_close = partial(self.uploads.handle_close, session)
             self.recipients.sessions[uuid] = session
             self._schedule_check()
         return session
@@ -248,7 +251,7 @@ class PublisherSocket(Socket):
         """
         unconfirmed = blocked.copy()
         distinct = Counter[str]()
-        for cursor in session.cursors.values():
+        for cursor in session.ordinary_cursors():
             waited = cursor.count_waited()
             unconfirmed.update(waited)
             distinct |= waited
@@ -265,6 +268,8 @@ class PublisherSocket(Socket):
             self.batcher.expect_subscriber()  # If it returns, only the recent batches have its messages.
         if (session := self.recipients.sessions.get(uuid)) is not None:
             session.may_resume = False
+            if has_died:
+                session.written_off.update(session.patterns)
             if session.pipe is None and not (has_died and self.is_leaving):
                 self._end(session)
             elif has_died:
@@ -347,6 +352,7 @@ class PublisherSocket(Socket):
         session = self._session_of(uuid)
         self._add(pipe, session)
         session.connect(pipe, hello, self._host.round_trip(uuid))
+        self.uploads.review()  # A successor does not get what its predecessor has left behind.
         self.recipients.invalidate_topics_of(session)
         self._consider_multicast()
         return session
@@ -424,7 +430,9 @@ class PublisherSocket(Socket):
         else:
             recipient.pipe = None
             self.content.unwatch_all(recipient)
-            self.log.remove_cursor(recipient.cursors[0])
+            cursor = recipient.cursors[0]
+            self.uploads.handle_close(recipient, cursor, cursor.position)
+            self.log.remove_cursor(cursor)
             self.recipients.invalidate_topics_of(recipient)
         self.content.stored.flushed(pipe)
         self.changed.wake_all()
@@ -440,6 +448,7 @@ class PublisherSocket(Socket):
         self._check_timer = None
         for pipe in list(self._silent):
             self._check_path(pipe)
+        self.uploads.review()
         for uuid, session in list(self.recipients.sessions.items()):
             is_unneeded = (
                 session.pipe is None and not session.solicited_at and not self._host.may_subscribe(uuid)
@@ -483,6 +492,8 @@ class PublisherSocket(Socket):
 
     async def close(self, linger: int | None = None) -> int:
         """Send queued messages for `linger` milliseconds, tell subscribers how many are left over, and close."""
+        self.uploads.review()
+        self.uploads.is_over = True
         if linger is None or linger <= 0 or self.closed:
             return await super().close(linger)
         clock = asyncio.get_running_loop().time

@@ -69,6 +69,10 @@ class LocalDelivery:
         if not self._subscriptions:
             self._topics.local_sink = None
 
+    def has_ordinary(self, topic: str) -> bool:
+        """Return whether a subscription without `latest` and `max_age` gets the messages of a topic."""
+        return any(not one.latest and one.max_age is None for one in self._subscriptions.find(topic.encode()))
+
     def _message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
         # The log's clock does not follow steps of the system clock.
         shift = time.time_ns() - self._topics.now()

@@ -45,8 +45,10 @@ async def test_unconfirmed_messages_are_counted_and_reported_once_if_their_subsc
     if fault == "kill":
         archive.kill()
     elif fault == "goodbye":
+        await asyncio.sleep(0.1)
         await archive.exit()
     elif fault == "unsubscribe":
+        await asyncio.sleep(0.1)
         await archive.run(subscription.__aexit__(None, None, None))
         await asyncio.sleep(0.1)
         archive.kill()
@@ -95,7 +97,7 @@ async def test_the_death_of_a_subscriber_counts_no_other_messages(world, caplog)
 
 @pytest.mark.parametrize("fault", ["kill", "unplug", "goodbye"])
 @simulated
-async def test_messages_that_wait_for_a_subscriber_are_counted_if_it_dies(world, caplog, fault):
+async def test_messages_that_wait_for_a_subscriber_are_counted_if_it_ends(world, caplog, fault):
     uploader, archive = await start_pair(world)
     node = uploader.node
     subscription = await archive.enter(archive.call(archive.node.subscribe, "logs/"))
@@ -120,8 +122,7 @@ async def test_messages_that_wait_for_a_subscriber_are_counted_if_it_dies(world,
         archive.host.unplug()
     await last
     await uploader.run(node.flush(timeout=60))
-    lost = int(fault != "goodbye")
-    assert (node.statistics().publish_dropped, len(warnings(caplog))) == (lost, lost)
+    assert (node.statistics().publish_dropped, len(warnings(caplog))) == (1, 1)
 
 
 @pytest.mark.parametrize("lines_after", [0, 2])

@@ -1,0 +1,102 @@
+"""Reports the `wait=True` messages that a topic's last ordinary subscription leaves behind when it closes.
+
+A bystander such as `covey sub --count 1` may close at any time, so nothing is reported while another ordinary
+subscription remains. Subscriptions with `latest` or `max_age` play no part, because they do not want every message.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from covey.logs import get_logger
+
+from ..host import TopicHost
+from ..log.cursor import Cursor
+from .recipient import Recipient
+from .recipients import Recipients, recipients_of
+from .session import Session
+
+_log = get_logger(__name__)
+
+
+class Uploads:
+    """Decides which messages with `wait=True` are lost when a subscription closes.
+
+    Args:
+        count_dropped: called with a subscriber, and the messages by topic that it will not get.
+
+    Attributes:
+        blocked: by topic, the messages that are waiting for room. No cursor has them yet.
+        has_own_subscription: returns whether this node itself has an ordinary subscription to a topic.
+        is_over: whether the node is leaving and has accounted for all such messages.
+    """
+
+    def __init__(
+        self,
+        recipients: Recipients,
+        host: TopicHost,
+        count_dropped: Callable[[Recipient, Counter[str]], None],
+    ) -> None:
+        self.blocked = Counter[str]()
+        self.has_own_subscription: Callable[[str], bool] = lambda _topic: False
+        self.is_over = False
+        self._recipients = recipients
+        self._host = host
+        self._count_dropped = count_dropped
+
+    def blocked_for(self, cursors: list[Cursor]) -> Counter[str]:
+        """Return the `blocked` messages that any of these cursors is to get."""
+        topics = self._recipients.topics
+        wanted = Counter[str]()
+        for name, count in self.blocked.items():
+            if name in topics and any(cursor in topics[name].cursors for cursor in cursors):
+                wanted[name] = count
+        return wanted
+
+    def handle_close(self, recipient: Recipient, cursor: Cursor, position: int) -> None:
+        """Handle a subscription that closes, and has the messages up to a position."""
+        if not self._is_receiving(recipient, cursor):
+            return
+        # Those that have left earlier must be judged while this one still remains.
+        self.review(besides=recipient)
+        self._report(recipient, cursor, position)
+
+    def review(self, besides: Recipient | None = None) -> None:
+        """Handle the subscriptions that have closed, although their cursors remain.
+
+        A subscriber that closes a connection with unread data resets it, so its request to close may never arrive.
+        """
+        for session in self._recipients.sessions.values():
+            if session is besides or not self._has_left(session):
+                continue
+            for cursor in session.cursors.values():
+                if self._is_receiving(session, cursor):
+                    self._report(session, cursor, session.sent_until(cursor))
+
+    def _has_left(self, session: Session) -> bool:
+        return session.pipe is None and not self._host.may_subscribe(session.uuid)
+
+    def _is_receiving(self, recipient: Recipient, cursor: Cursor) -> bool:
+        """Return whether a cursor is that of an ordinary subscription, which has not been reported yet."""
+        # The cursors of a solicitation may stand for viewers, and those of a `get` have no patterns.
+        is_subscription = cursor.id >= 0 and bool(cursor.patterns)
+        return is_subscription and recipient.is_owed_all(cursor) and not self.is_over
+
+    def _report(self, recipient: Recipient, cursor: Cursor, position: int) -> None:
+        recipient.written_off.add(cursor.id)
+        lacking = cursor.count_waited(after=position) + self.blocked_for([cursor])
+        lost = Counter({name: count for name, count in lacking.items() if not self._has_receiver(name)})
+        if lost:
+            self._count_dropped(recipient, lost)
+            _log.warning(
+                "subscriber %r has left without %d messages with wait=True, and %r has no other ordinary subscription",
+                recipient.name,
+                lost.total(),
+                min(lost),
+            )
+
+    def _has_receiver(self, name: str) -> bool:
+        topic = self._recipients.topics.get(name)
+        others = () if topic is None else recipients_of(topic)
+        return any(self._is_receiving(*other) for other in others) or self.has_own_subscription(name)
