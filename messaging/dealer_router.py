@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from covey.errors import NoRoute, UsageError, WouldBlock
-from covey.marks import role
+from covey.marks import fast_path, role
 from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
@@ -224,6 +224,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
 
     # -- sending ------------------------------------------------------------------------------------------
 
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send `frames[1:]` to the peer whose routing id is `frames[0]`.
 
@@ -239,6 +240,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         while not self._route(identity, message):
             await self._wait(self._writers)
 
+    @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Send without waiting.
 

@@ -12,7 +12,7 @@ from covey.errors import (
     StateError,
     WouldBlock,
 )
-from covey.marks import role
+from covey.marks import fast_path, role
 from covey.security.mechanism import Security
 
 from .pipe import Pipe
@@ -43,6 +43,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
 
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send `[address, body]`; waits while the queue is full.
 
@@ -62,6 +63,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         pipe.write(message)
         self._batcher.queued()
 
+    @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Send `[address, body]` without waiting.
 
@@ -80,6 +82,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         await self.send_multipart([address.encode(), data])
 
     @role("receives")
+    @fast_path("recv_from_address")
     async def recv_from(self) -> tuple[str, bytes]:
         """Return (address, body) of the next datagram.
 

@@ -9,7 +9,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import SocketClosed, StateError, WouldBlock
-from covey.marks import role
+from covey.marks import fast_path, role
 from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.zmtp.shared_encoder import SharedEncoder
@@ -101,6 +101,7 @@ class Publisher(AddressedSender):
         self._has_custom_routing = self.chooses()
         self._blocks_when_full = self.xpub_nodrop
 
+    @fast_path("send")
     async def send(self, data: Payload) -> None:
         """Send a single-frame message, which starts with its topic, to every subscriber of that topic.
 
@@ -118,6 +119,7 @@ class Publisher(AddressedSender):
         else:
             await self._send_individually(as_payload(data))
 
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send a multipart message; the first frame is the topic."""
         message = as_message(frames)
@@ -138,6 +140,7 @@ class Publisher(AddressedSender):
         while not self._distribute(message):
             await self._wait(self._writers)
 
+    @fast_path("send")
     def send_nowait(self, data: Payload) -> None:
         """Send a single-frame message without waiting.
 
@@ -146,6 +149,7 @@ class Publisher(AddressedSender):
         """
         self._distribute_now(as_payload(data))
 
+    @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Send a multipart message without waiting.
 

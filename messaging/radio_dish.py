@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from covey.errors import MessageTooLarge, OptionError, ProtocolError, SocketClosed, StateError, WouldBlock
-from covey.marks import role
+from covey.marks import fast_path, role
 from covey.options import Option
 from covey.transports.link import Message
 
@@ -131,6 +131,7 @@ class Radio(AddressedSender):
         self._joined = WaitQueue()
         self._max_size = 0
 
+    @fast_path("send_to_group")
     async def send(self, data: Payload, group: str | bytes = "") -> None:
         """Send a message to every DISH in `group`.
 
@@ -151,6 +152,7 @@ class Radio(AddressedSender):
         while not self._distribute(message):
             await self._wait(self._writers)
 
+    @fast_path("send_to_group")
     def send_nowait(self, data: Payload, group: str | bytes = "") -> None:
         """Send a message to every DISH in `group` without waiting.
 
@@ -311,6 +313,7 @@ class Dish(Receiver[bytes]):
         self._send_membership(name, join=False)
 
     @role("receives")
+    @fast_path("recv_with_group")
     async def recv_with_group(self) -> tuple[str, bytes]:
         """Return (group, message) of the next message.
 

@@ -180,7 +180,7 @@ class Receiver(Socket, Generic[Item]):
     @property
     def can_receive(self) -> bool:
         """Whether a message is waiting."""
-        return bool(self._ready or self._readable)
+        return bool(self._ready or self._readable or self._unchecked)
 
     def _take_many(self, limit: int) -> Sequence[Message]:
         ready = self._ready

@@ -139,6 +139,7 @@ class BalancedSender(Socket):
         self._batcher.queued()
 
     @role("sends")
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Queue a multipart message, whose frames arrive together or not at all.
 
@@ -153,6 +154,7 @@ class BalancedSender(Socket):
             await self._wait_writable()
         self._batcher.queued()
 
+    @fast_path("send")
     def send_nowait(self, data: Payload) -> None:
         """Queue a single-frame message without waiting.
 
@@ -164,6 +166,7 @@ class BalancedSender(Socket):
             raise WouldBlock("every peer's queue is full, or there is no peer")
         self._batcher.queued()
 
+    @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Queue a multipart message without waiting.
 

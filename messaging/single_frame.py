@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import NoRoute, NotSupportedByType, SocketClosed, StateError, WouldBlock
-from covey.marks import role
+from covey.marks import fast_path, role
 from covey.options import Option
 from covey.security.mechanism import Security
 from covey.transports.link import Message
@@ -36,6 +36,7 @@ def single_frame_only(socket: Socket, pipe: Pipe, messages: list[Message]) -> li
 class SingleFrameSender(BalancedSender):
     """Sends single-frame messages to its peers round-robin."""
 
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send a message, which must have exactly one frame.
 
@@ -124,6 +125,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
     # -- for the application ------------------------------------------------------------------------------
 
     @role("receives")
+    @fast_path("recv_from_peer")
     async def recv_from(self) -> tuple[int, bytes]:
         """Return (routing id of the sender, data) of the next message."""
         number, data = await super().recv_multipart()
@@ -149,6 +151,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
         except SocketClosed:
             raise StopAsyncIteration from None
 
+    @fast_path("send_to_peer")
     async def send(self, data: Payload, *, routing_id: int) -> None:
         """Send to the peer with that routing id; wait while its queue is full.
 
@@ -161,6 +164,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
         while not self._route(routing_id, message):
             await self._wait(self._writers)
 
+    @fast_path("send_to_peer")
     def send_nowait(self, data: Payload, *, routing_id: int) -> None:
         """Send to the peer with that routing id, without waiting.
 

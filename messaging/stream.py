@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import NoRoute, UsageError, WouldBlock
+from covey.marks import fast_path
 from covey.options import Option
 from covey.transports.link import Message
 
@@ -98,6 +99,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         """Prepend the routing id to each received chunk."""
         return [[pipe.identity, chunk] for chunk in messages]
 
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send `frames[1]` on the connection with routing id `frames[0]`; an empty `frames[1]` closes it.
 
@@ -109,6 +111,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         while not self._route(frames):
             await self._wait(self._writers)
 
+    @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Send without waiting.
 

@@ -20,7 +20,19 @@ Role = Literal[
     "takes messages",
     "takes values",
 ]
-FastPath = Literal["next", "publish", "recv", "recv_multipart", "send"]
+FastPath = Literal[
+    "next",
+    "publish",
+    "recv",
+    "recv_from_address",
+    "recv_from_peer",
+    "recv_multipart",
+    "recv_with_group",
+    "send",
+    "send_multipart",
+    "send_to_group",
+    "send_to_peer",
+]
 
 
 def asynchronous(target: T) -> T:

@@ -190,7 +190,7 @@ def test_a_socket_that_has_closed_with_an_unsent_batch_is_collected_quietly():
 import gc, time
 import covey.blocking as covey
 with covey.Push(linger=0) as push:
-    push._fast.put(b"unsent")
+    push._fast.batch.append(b"unsent")
 del push
 gc.collect()
 time.sleep(0.2)

@@ -15,7 +15,24 @@ from covey.blocking import messages
 @pytest.mark.parametrize(
     ("kind", "names"),
     [
-        (covey.Push, ["send"]),
+        *[
+            (kind, ["send", "send_nowait", "send_multipart", "send_multipart_nowait"])
+            for kind in (
+                covey.Push,
+                covey.Dealer,
+                covey.Pair,
+                covey.Pub,
+                covey.XPub,
+                covey.Scatter,
+            )
+        ],
+        *[
+            (kind, ["send_multipart", "send_multipart_nowait", "recv_multipart"])
+            for kind in (covey.Router, covey.Stream, covey.Dgram)
+        ],
+        (covey.Radio, ["send", "send_nowait"]),
+        (covey.Dish, ["recv", "recv_with_group"]),
+        (covey.Server, ["send", "send_nowait", "recv_from"]),
         (covey.Pull, ["recv", "recv_multipart"]),
         (covey.Req, ["send", "recv", "recv_multipart"]),
         (covey.Rep, ["send", "recv", "recv_multipart"]),

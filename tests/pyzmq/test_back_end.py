@@ -8,7 +8,6 @@ from importlib.util import find_spec
 
 import pytest
 
-import covey.blocking
 from tests.conftest import missing
 
 pytestmark = pytest.mark.needs("zmq")
@@ -324,71 +323,6 @@ print("all")
 context.destroy()
 """
     assert _run(program) == "all"
-
-
-_STREAM = """
-context = zmq.Context()
-pull, push = context.socket(zmq.PULL), context.socket(zmq.PUSH)
-pull.rcvtimeo = 60_000
-push.connect(f"tcp://127.0.0.1:{pull.bind_to_random_port('tcp://127.0.0.1')}")
-core, sent = push.core, 0
-while not core.is_streaming:
-    push.send(b"")
-    sent += 1
-for _ in range(sent):
-    pull.recv()
-"""
-
-
-@pytest.mark.parametrize("size", [4, 10_000])
-def test_a_message_is_sent_even_if_its_stream_ends_during_the_send(size: int) -> None:
-    program = f"""
-class Flags(int):
-    def __bool__(self):  # is asked for after `send` has seen that the program is streaming
-        while core.is_streaming:
-            time.sleep(0.001)
-        return False
-push.send(bytes({size}), Flags())
-print(len(pull.recv()))
-context.destroy()
-"""
-    assert _run(_STREAM + program) == str(size)
-
-
-def test_a_message_is_sent_even_if_its_stream_has_just_ended() -> None:
-    program = """
-import covey.blocking.socket as module
-clock = module.monotonic
-def monotonic():
-    is_helper = threading.current_thread() is not threading.main_thread()
-    if is_helper and not core.batch and clock() > core._last_sent + 0.05:
-        module.monotonic = clock
-        push.send(b"late")
-    return clock()
-module.monotonic = monotonic
-while module.monotonic is monotonic:  # on a busy machine, the first stream may have ended already
-    if core.is_streaming:
-        time.sleep(0.01)
-    else:
-        push.send(b"")
-print(next(filter(None, iter(pull.recv, None))))
-context.destroy()
-"""
-    assert _run(_STREAM + program) == "b'late'"
-
-
-def test_a_program_that_ends_without_closing_sends_the_end_of_its_stream() -> None:
-    with covey.blocking.Pull() as pull:
-        program = f"""
-push = zmq.Context.instance().socket(zmq.PUSH)
-push.connect({pull.bind("tcp://127.0.0.1:*")!r})
-while not push.core.is_streaming:
-    push.send(b"")
-push.send(b"last")
-"""
-        _run(program)
-        while pull.recv(timeout=60) != b"last":
-            pass
 
 
 def test_a_program_exits_even_if_nobody_reads_its_messages() -> None:

@@ -12,7 +12,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from time import monotonic
-from types import GeneratorType, GenericAlias, TracebackType
+from types import GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
 
 from covey.draining import DEFAULT_DRAIN
@@ -28,7 +28,7 @@ from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
 
 from .iterators import IteratorReader
-from .messages import FAST_PATHS, as_dict
+from .messages import LAZY_ITERATORS, as_dict, make_fast_path
 from .program import Program, in_application_loop, in_threads, is_node, program
 from .reruns import Run, current_run
 from .signals import signals
@@ -44,8 +44,6 @@ _EXIT_LINGER = 1000
 and Ctrl-C still seems prompt if none does."""
 _TAKES_CODE = ("takes data", "takes handler", "takes jobs", "takes values")
 """The roles of methods whose arguments may run the application's code."""
-_LAZY_ITERATORS = frozenset({GeneratorType, map, filter})
-"""Reading one of these runs the application's code."""
 _Call = Callable[["Blocking", tuple[Any, ...], dict[str, Any], float | None], Any]
 
 
@@ -138,7 +136,7 @@ class Blocking:
     def _settle(self, timeout: float | None = 0) -> None:
         """Hand messages that the fast paths have buffered back to the asynchronous object."""
         fast = self._fast
-        if fast is not None and (fast.batch or fast.received):
+        if fast is not None:
             try:
                 fast.settle(timeout)
             except WouldBlock:
@@ -239,6 +237,7 @@ class Blocking:
         if name.startswith("_") or "_inner" not in self.__dict__:
             object.__setattr__(self, name, value)
         else:
+            self._settle()
             self._program.call(functools.partial(setattr, self._inner, name, _unwrap(value)))
 
     def __reduce__(self) -> NoReturn:
@@ -303,6 +302,7 @@ class _Attribute:
         return instance._wrap(instance._program.call(functools.partial(getattr, instance._inner, self._name)))
 
     def __set__(self, instance: Blocking, value: Any) -> None:
+        instance._settle()
         instance._program.call(functools.partial(setattr, instance._inner, self._name, _unwrap(value)))
 
 
@@ -339,7 +339,7 @@ def _unwrap(value: Any) -> Any:
     """Return an argument in the form that the asynchronous API expects."""
     if isinstance(value, Blocking):
         return value._inner
-    if type(value) in _LAZY_ITERATORS:
+    if type(value) in LAZY_ITERATORS:
         return list(value)
     if not is_built_in(type(value)):
         return value
@@ -391,7 +391,7 @@ def _protocol_methods(kind: type) -> dict[str, Any]:
     members: dict[str, Any] = {}
     if hasattr(kind, "__anext__"):
         fast_path = fast_path_of(kind.__anext__)
-        members["next"] = FAST_PATHS[fast_path]() if fast_path else _next
+        members["next"] = make_fast_path(fast_path, can_wait=True) if fast_path else _next
         members["__next__"] = members["next"]
     if hasattr(kind, "on_message"):
         members |= {"next_many": _next_many, "on_message": _on_message}
@@ -438,8 +438,8 @@ def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., An
     can_wait = inspect.iscoroutinefunction(original)
     adds_timeout = can_wait and "timeout" not in signature.parameters
     if fast_path := fast_path_of(original):
-        fast = functools.wraps(original)(FAST_PATHS[fast_path]())
-        return _copy_signature(fast, original, signature, adds_timeout=True)
+        fast = functools.wraps(original)(make_fast_path(fast_path, can_wait=can_wait))
+        return _copy_signature(fast, original, signature, adds_timeout=can_wait)
 
     def call(
         self: Blocking, arguments: tuple[Any, ...], options: dict[str, Any], timeout: float | None

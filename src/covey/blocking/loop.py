@@ -79,6 +79,8 @@ class Loop(NativeLoop):
         last_check: the time of the helper's last check, and the count of `waits` then.
         can_wait: set in `with loop` to leave pending callbacks to the next call, or to the helper.
         is_batching: whether such callbacks are pending.
+        batches: for each open batch of a socket, the function that writes it; see `batch.py`.
+        bursts_running: the number of sockets in a long burst, for which `tick` is shorter.
         pollers: the number of threads that poll the loop's descriptor themselves; see `begin_poll`.
         observer: called after the loop has run. If it is set, the helper lets its owner run the loop first.
     """
@@ -116,6 +118,8 @@ class Loop(NativeLoop):
         self.last_check = monotonic(), 0
         self.can_wait = False
         self.is_batching = False
+        self.batches: dict[int, Callable[[], None]] = {}
+        self.bursts_running = 0
         self.pollers = 0
         self.observer: Callable[[], None] | None = None
         self._should_close = False
@@ -534,6 +538,8 @@ class Loop(NativeLoop):
         outer = _suspend_outer_loop()
         self._leader = _get_ident()
         try:
+            if self.batches:
+                self.call_soon(self._write_batches)  # It precedes the callbacks of this iteration's events.
             self.run_forever()  # This stops after the first event, which usually ends the wait.
             if is_done is None or (self.due and is_done()):
                 return True
@@ -550,6 +556,11 @@ class Loop(NativeLoop):
                 self._wake_done()
             if self._should_close:
                 self._close_if_requested()
+
+    def _write_batches(self) -> None:
+        """Write the open batches, because the next event may change who would get their messages."""
+        for write in [*self.batches.values()]:
+            write()
 
     def _close_if_requested(self) -> None:
         if self._should_close and self.pollers:
@@ -615,6 +626,8 @@ class Loop(NativeLoop):
             timeout = None if left == _NEVER else left
         changes = self._selecting.changes
         ready = self.lock.wait(select, timeout)
+        if self.batches and ready:
+            self._write_batches()
         # asyncio still handles an event after `stop`, which saves an iteration. A wake-up needs that iteration, because
         # reading it may also consume the wake-up of a callback that comes too late for this one.
         if self._is_first_wait and len(ready) == 1 and ready[0][0].fd not in self._own_descriptors:

@@ -5,43 +5,88 @@ Each has the arguments, results and errors of the asynchronous method that it re
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from numbers import Integral
 from time import monotonic
-from typing import Any, TypeVar
+from types import GeneratorType
+from typing import Any, Final, TypeVar, cast
 
 from covey.durations import check_duration
-from covey.errors import MultipartMessage, SocketClosed, WouldBlock
+from covey.errors import MultipartMessage, NoRoute, SocketClosed, WouldBlock
 from covey.marks import FastPath
-from covey.messaging.sending import as_payload
+from covey.messaging.sending import as_message, as_payload
 from covey.transports.link import Message
 
+from .batch import SMALL
 from .bursts import MAX_GAP
-from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
+from .socket import BlockingSocket
 
 T = TypeVar("T")
-_BATCH_LIMIT = MAX_BATCH - 1
-"""The message that fills a batch must take the slow path, which flushes it."""
+LAZY_ITERATORS: Final = frozenset({GeneratorType, map, filter})
+"""Reading one of these runs the application's code."""
+_NO_WAIT: Final[Any] = object()
+"""The timeout of the methods that raise `WouldBlock`."""
+_ROUTING_IDS: Final = range(1 << 32)
 
 
-def _make_send() -> Callable[..., None]:
-    def send(self: Any, data: Any, *, timeout: float | None = None) -> None:
+def _make_send(default_timeout: Any = None) -> Callable[..., None]:
+    def send(self: Any, data: Any, *, timeout: float | None = default_timeout) -> None:
         fast = self._fast
-        may_batch = fast.is_streaming and type(data) is bytes and len(data) < SMALL
-        if may_batch and len(fast.batch) < _BATCH_LIMIT:
-            fast.batch.append(data)
-            if not fast.is_streaming:
-                fast.begin_stream()
-            return
-        if fast.is_lockstep and type(data) is bytes and fast.exchange_send(data):
-            return
-        data = as_payload(data)
-        if fast.is_streaming and len(data) <= LARGE:
-            _call_socket(self, lambda: fast.put(data, timeout), timeout)
-        else:
-            _call_socket(self, lambda: fast.send([data], timeout), timeout)
+        batch = fast.batch
+        if type(data) is bytes:
+            if len(batch) < batch.limit and len(data) < batch.small:
+                batch.append(data)
+                if not batch.limit:
+                    batch.send()
+                return
+            if fast.is_lockstep and fast.exchange_send(data):
+                return
+        _send(self, [as_payload(data)], timeout)
 
     return send
+
+
+def _make_send_multipart(default_timeout: Any = None) -> Callable[..., None]:
+    def send_multipart(self: Any, frames: Any, *, timeout: float | None = default_timeout) -> None:
+        if type(frames) in (list, tuple) and self._fast.batch.add(frames):
+            return
+        # The application's code may produce the frames, so they are read outside the lock.
+        convert = getattr(self._inner, "_as_message", as_message)
+        message = convert(list(frames) if type(frames) in LAZY_ITERATORS else frames)
+        _send(self, [message] if isinstance(message, bytes) else message, timeout)
+
+    return send_multipart
+
+
+def _make_send_to_group(default_timeout: Any = None) -> Callable[..., None]:
+    def send(
+        self: Any, data: Any, group: str | bytes = "", *, timeout: float | None = default_timeout
+    ) -> None:
+        _send(self, self._inner._as_message(data, group), timeout)
+
+    return send
+
+
+def _make_send_to_peer(default_timeout: Any = None) -> Callable[..., None]:
+    def send(self: Any, data: Any, *, routing_id: int, timeout: float | None = default_timeout) -> None:
+        body = as_payload(data)
+        if not isinstance(routing_id, Integral) or int(routing_id) not in _ROUTING_IDS:
+            raise NoRoute(routing_id)
+        _send(self, [int(routing_id).to_bytes(4), body], timeout)
+
+    return send
+
+
+def _send(self: Any, frames: Sequence[bytes], timeout: float | None) -> None:
+    fast: BlockingSocket[Any] = self._fast
+    if fast.batch.add(frames):
+        return
+    if timeout is _NO_WAIT:
+        self._program.check()
+        fast.send(frames, 0)
+    else:
+        _call_socket(self, lambda: fast.send(frames, timeout), timeout)
 
 
 def _make_recv() -> Callable[..., bytes]:
@@ -56,8 +101,8 @@ def _make_recv() -> Callable[..., bytes]:
         except IndexError:  # There is none, or another thread took it.
             message = None
         if message is None:
-            if self._inner.wraps_entries():
-                return self._wait("recv", "receives", (), {}, timeout)  # type: ignore[no-any-return]
+            if fast.wraps_entries():
+                return _single_frame_of_entry(self, timeout)
             message = _next_message(self, timeout)
         if type(message) is bytes:
             return message
@@ -67,14 +112,40 @@ def _make_recv() -> Callable[..., bytes]:
     return recv
 
 
+def _single_frame_of_entry(self: Any, timeout: float | None) -> bytes:
+    entry = _next_entry(self, timeout)
+    frames: list[bytes] = self._inner._unwrap(entry)
+    if len(frames) > 1:
+        self._fast.entries.appendleft(entry)
+        raise MultipartMessage(len(frames))
+    return frames[0]
+
+
 def _make_recv_multipart() -> Callable[..., list[bytes]]:
     def recv_multipart(self: Any, *, timeout: float | None = None) -> list[bytes]:
-        if not self._received and self._inner.wraps_entries():
-            return self._wait("recv_multipart", "receives", (), {}, timeout)  # type: ignore[no-any-return]
         message = _next_message(self, timeout)
         return [message] if isinstance(message, bytes) else message
 
     return recv_multipart
+
+
+def _make_recv_with_group() -> Callable[..., tuple[str, bytes]]:
+    from covey.messaging.radio_dish import group_as_text
+
+    def recv_with_group(self: Any, *, timeout: float | None = None) -> tuple[str, bytes]:
+        entry = _next_entry(self, timeout)
+        group, body = getattr(entry, "entry", entry)
+        return group_as_text(group), body
+
+    return recv_with_group
+
+
+def _make_recv_from(as_sender: Callable[[bytes], object]) -> Callable[..., tuple[object, bytes]]:
+    def recv_from(self: Any, *, timeout: float | None = None) -> tuple[object, bytes]:
+        sender, body = cast("list[bytes]", _next_message(self, timeout))
+        return as_sender(sender), body
+
+    return recv_from
 
 
 def next_item(self: Any, *, timeout: float | None = None) -> Message:
@@ -99,7 +170,17 @@ def next_item(self: Any, *, timeout: float | None = None) -> Message:
 
 def _next_message(self: Any, timeout: float | None) -> Message:
     fast: BlockingSocket[Any] = self._fast
+    if fast.received and timeout is None:
+        try:
+            return fast.received.popleft()
+        except IndexError:  # Another thread took it.
+            pass
     return _call_socket(self, lambda: fast.next_message(timeout), timeout)
+
+
+def _next_entry(self: Any, timeout: float | None) -> Any:
+    fast: BlockingSocket[Any] = self._fast
+    return _call_socket(self, lambda: fast.next_entry(timeout), timeout)
 
 
 def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) -> T:
@@ -173,11 +254,22 @@ def _make_publish() -> Callable[..., int]:
     return publish
 
 
-FAST_PATHS: dict[FastPath, Callable[[], Callable[..., Any]]] = {
+FAST_PATHS: dict[FastPath, Callable[..., Callable[..., Any]]] = {
     "next": lambda: next_item,
     "publish": _make_publish,
     "recv": _make_recv,
+    "recv_from_address": partial(_make_recv_from, bytes.decode),
+    "recv_from_peer": partial(_make_recv_from, int.from_bytes),
     "recv_multipart": _make_recv_multipart,
+    "recv_with_group": _make_recv_with_group,
     "send": _make_send,
+    "send_multipart": _make_send_multipart,
+    "send_to_group": _make_send_to_group,
+    "send_to_peer": _make_send_to_peer,
 }
 """Factories for the fast paths, keyed by the mark of the asynchronous method."""
+
+
+def make_fast_path(mark: FastPath, *, can_wait: bool) -> Callable[..., Any]:
+    """Return the fast path for a method. Of the methods that cannot wait, only those that send have one."""
+    return FAST_PATHS[mark]() if can_wait else FAST_PATHS[mark](_NO_WAIT)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
+from math import inf
 from time import monotonic
 from typing import Any, Final
 
 from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
 
+from .batch import note_wait, open_batches, send_own_batches
 from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 
 HAS_ERROR = 4
@@ -36,45 +39,77 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
     if len(items) == 1 and isinstance(only := items[0][0], BlockingSocket):
         ready = only.wait(items[0][1], timeout)
         return [(only, ready)] if ready else []
-    sockets = [(item, wanted) for item, wanted in items if isinstance(item, BlockingSocket)]
-    until = float("inf") if timeout is None else monotonic() + timeout
-    poller = native("select", "poll")()
+    found = _ready_now(items)
+    if found:
+        return found
+    if open_batches:
+        send_own_batches()
+    began = monotonic()
+    until = inf if timeout is None else began + timeout
+    while not found and monotonic() < until:
+        _wait_for_news(items, until)
+        found = _ready_now(items)
+    note_wait(began)
+    return found
+
+
+def _ready_now(items: Sequence[tuple[Item, int]]) -> list[tuple[Item, int]]:
+    """Return the items that are ready. Only sockets that may have news run their loops."""
+    poller = _poller_class()()
     for item, wanted in items:
         if isinstance(item, int):
-            poller.register(item, sum(mask for bit, mask in _MASKS if wanted & bit))
-    for socket, _ in sockets:
-        poller.register(socket.loop.descriptor, POLLIN)
-    while True:
-        ready_sockets = _ready_sockets(sockets)
-        left = until - monotonic()
-        for socket, _ in sockets:
-            socket.loop.begin_poll()
-        try:
-            has_news = any(socket.state & wanted or socket.interruption for socket, wanted in sockets)
-            due = min((socket.loop.due for socket, _ in sockets), default=until) - monotonic()
-            pause = 0.0 if has_news else max(0.0, min(left, due))
-            milliseconds = pause * 1000 + 1 if pause > 0 else 0.0
-            events = dict(poller.poll(None if pause == float("inf") else milliseconds))
-        finally:
-            for socket, _ in sockets:
-                socket.loop.end_poll()
-        ready_descriptors: list[tuple[Item, int]] = [
-            (item, _bits(events[item])) for item, _ in items if isinstance(item, int) and item in events
-        ]
-        found = ready_sockets + ready_descriptors
-        has_timed_out = left <= 0 and not has_news
-        if found or has_timed_out:
-            return found
-
-
-def _ready_sockets(sockets: Sequence[tuple[BlockingSocket[Any], int]]) -> list[tuple[Item, int]]:
+            poller.register(item, _mask(wanted))
+        elif wanted != CAN_RECEIVE or not item.received:
+            poller.register(item.loop.descriptor, POLLIN)
+    events = dict(poller.poll(0))
     found: list[tuple[Item, int]] = []
-    for socket, wanted in sockets:
-        ready = socket.poll_events() & wanted
-        socket.check()
+    for item, wanted in items:
+        if isinstance(item, int):
+            ready = _bits(events[item]) if item in events else 0
+        elif wanted == CAN_RECEIVE and item.received:
+            ready = CAN_RECEIVE
+        else:
+            has_work = item.loop.descriptor in events or item.loop.due <= monotonic()
+            ready = (item.poll_events() if has_work else item.state) & wanted
+            item.check()
         if ready:
-            found.append((socket, ready))
+            found.append((item, ready))
     return found
+
+
+def _wait_for_news(items: Sequence[tuple[Item, int]], until: float) -> None:
+    """Wait until a descriptor is ready, or a socket's loop has work."""
+    poller = _poller_class()()
+    sockets = []
+    for item, wanted in items:
+        if isinstance(item, int):
+            poller.register(item, _mask(wanted))
+        else:
+            poller.register(item.loop.descriptor, POLLIN)
+            sockets.append((item, wanted))
+    for socket, _ in sockets:
+        socket.loop.begin_poll()
+    try:
+        for socket, wanted in sockets:
+            if socket.state & wanted or socket.interruption:
+                return
+            until = min(until, socket.loop.due)
+        pause = until - monotonic()
+        if pause > 0:
+            poller.poll(None if pause == inf else pause * 1000)
+    finally:
+        for socket, _ in sockets:
+            socket.loop.end_poll()
+
+
+@cache
+def _poller_class() -> Any:
+    return native("select", "poll")
+
+
+@cache
+def _mask(wanted: int) -> int:
+    return sum(mask for bit, mask in _MASKS if wanted & bit)
 
 
 def _bits(mask: int) -> int:

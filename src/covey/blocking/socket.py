@@ -7,6 +7,7 @@ import os
 import selectors
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from sys import is_finalizing
 from time import monotonic
 from typing import Any, Generic, TypeVar, cast
@@ -15,46 +16,25 @@ from weakref import WeakSet
 from covey import timers
 from covey.errors import SocketClosed, StateError, WouldBlock
 from covey.internals import socket_pair
-from covey.messaging.pipe import ReceivedMessage
+from covey.messaging.pipe import ReceivedMessage, Tagged
 from covey.messaging.reqrep import Rep, Req
-from covey.messaging.sending import BalancedSender
 from covey.messaging.socket import Socket
 from covey.native import POLLIN, native
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
-from .helper import TICK
+from .batch import Batch, note_wait, open_batches, send_own_batches
 from .loop import Loop
+from .outlets import outlet_of
 
 S = TypeVar("S", bound=Socket)
 T = TypeVar("T")
 CAN_RECEIVE = 1
 CAN_SEND = 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
-SMALL = 4096
-"""Smaller frames join a batch without their bytes being counted, because `MAX_BATCH` of them stay below
-`_MAX_BYTES`."""
-LARGE = 128 * 1024
-"""Larger frames are not batched, because copying them costs far more than the call that a batch would save."""
-MAX_BATCH = 900
-"""The messages in a batch. It is below the default high-water mark of 1000, so an empty queue takes a whole batch."""
-_MAX_BYTES = 4 << 20
-"""Maximum total size of the larger messages in a batch. A batch waits outside the socket's queue, whose limits do not
-count it."""
-_MAX_BURST_GAP = 0.0001
-"""Longest gap between the messages of a burst, in seconds. A program that takes longer for each message gains little
-from a batch, which would only delay it."""
-_MIN_BURST_LENGTH = 1000
-"""Burst length from which messages are batched. Only then are further sends likely to flush the batch."""
 _LOOP_INTERVAL = 0.001
 """Seconds between runs of the event loop during a burst. The sending thread never waits then, so nothing else would
 handle new peers and heartbeats."""
-_BATCH_DELAY = 0.002
-"""Seconds after which a partial batch is sent. The last messages of a burst are this late, and a shorter delay would
-cut batches before they are full."""
-_STREAM_IDLE_TIME = 0.05
-"""Seconds after which an idle stream ends. Until then, single messages wait for `_BATCH_DELAY`. With less, each short
-pause would cost `_MIN_BURST_LENGTH` unbatched messages."""
 
 
 class BlockingSocket(Generic[S]):
@@ -67,12 +47,9 @@ class BlockingSocket(Generic[S]):
         loop: its event loop, which may be shared. Use `socket` only inside `with loop:`.
         interruption: set by `interrupt`.
         received: messages that were read ahead from the socket.
+        entries: the same for a socket that wraps its messages, for example with their sender or their group.
         is_lockstep: whether it alternates between sending and receiving (REQ, REP).
-        can_batch: whether this socket type supports batching.
-        is_streaming: whether the program is sending a burst. A single frame below `SMALL` bytes may then be passed to
-            `put` instead of `send`, or appended to `batch` while that has fewer than `MAX_BATCH`. The helper may end
-            the stream concurrently, so recheck the flag after appending, and call `begin_stream` if it is clear.
-        batch: messages that are waiting to be sent together.
+        batch: messages that are waiting to be sent together. Fast paths try to add to it before they call `send`.
     """
 
     def __init__(self, loop: Loop, kind: Callable[..., S], **options: Any) -> None:
@@ -82,16 +59,13 @@ class BlockingSocket(Generic[S]):
         self.socket.sends_at_once = True  # type: ignore[misc]  # No loop iteration follows to coalesce writes.
         self.interruption: Callable[[], Exception] | None = None
         self.received: deque[Message] = deque()
-        self.batch: deque[bytes] = deque()
-        self.is_streaming = False
-        self.can_batch = isinstance(self.socket, BalancedSender) and not isinstance(self.socket, Req)
+        self.entries: deque[Any] = deque()
+        self._outlet = outlet_of(self.socket)
+        self.batch = Batch(loop, self._outlet)
         self.is_lockstep = isinstance(self.socket, (Req, Rep))
         self._link: StreamLink | None = None
         self._direct = -1
         self._poller: Any = None
-        self._burst_length = 0
-        self._large_bytes = 0
-        self._last_sent = 0.0
         self._loop_ran_at = 0.0
         self._waiting: set[asyncio.Task[Any]] = set()
         self._signal: Signal | None = None
@@ -109,121 +83,71 @@ class BlockingSocket(Generic[S]):
         """
         if self.is_lockstep and len(frames) == 1 and self.exchange_send(frames[0]):
             return
-        if self.batch and not self._flush(timeout):
-            raise WouldBlock("every peer's queue is full, or there is no peer")
-        socket: Any = self.socket
-        began = monotonic()
-        try:
-            with self.loop:
-                socket.send_multipart_nowait(frames)
-                self._run_loop_if_due(began)
-            if self.can_batch:
-                self._detect_stream(began)
+        if self.batch.limit and self.batch.add(frames):
             return
+        try:
+            self._send_now(frames)
         except WouldBlock:
             if timeout == 0:
                 raise
+            self._send_later(frames, timeout)
+        self.batch.note_sent()
+
+    def _send_now(self, frames: Sequence[bytes]) -> None:
+        """Send a message after those of the batch. In a long burst, it begins the next batch instead."""
+        batch = self.batch
+        loop = self.loop
+        now = monotonic()
+        is_burst = not self.is_lockstep and batch.continues_burst(now)
+        with loop:
+            loop.waits += 1
+            if is_burst:
+                batch.write()
+                self._run_loop_if_due(now)
+                batch.open()
+                if batch.add(frames):
+                    return
+            try:
+                self._send_alone(frames)
+            finally:
+                self._run_loop_if_due(now)
+
+    def _send_alone(self, frames: Sequence[bytes]) -> None:
+        batch = self.batch
+        if batch.limit or batch:
+            batch.write()
+            if batch and not self.socket.closed:
+                raise WouldBlock("every peer's queue is full, or there is no peer")
+        self._outlet.send(frames)
+
+    def _send_later(self, frames: Sequence[bytes], timeout: float | None) -> None:
+        """Wait for room, and send a message."""
+        socket: Any = self.socket
+
+        async def send() -> None:
+            while True:
+                try:
+                    return self._send_alone(frames)
+                except WouldBlock:
+                    await socket._wait(socket._writers)
+
         try:
-            self.run(lambda: socket.send_multipart(frames), timeout)
+            self.run(send, timeout)
         except TimeoutError:
             raise WouldBlock("every peer's queue is full, or there is no peer") from None
 
     def _run_loop_if_due(self, now: float) -> None:
         """Run the event loop periodically, because the helper thread would slow down a busy sender."""
-        self.loop.waits += 1
         if now > self._loop_ran_at + _LOOP_INTERVAL:
             self._loop_ran_at = now
             self.loop.run_pending()
 
-    def _detect_stream(self, began: float) -> None:
-        """Start batching if the program is sending a long burst."""
-        if began - self._last_sent < _MAX_BURST_GAP:
-            self._burst_length += 1
-        else:
-            self._burst_length //= 2
-        self._last_sent = monotonic()
-        is_burst = self._burst_length > _MIN_BURST_LENGTH
-        if is_burst and not self.is_streaming and not 0 < self.socket.sndhwm < MAX_BATCH:
-            self.begin_stream()
-
-    def begin_stream(self) -> None:
-        """Start batching, with a timer that flushes partial batches."""
-        self.check()
-        self.is_streaming = True
-        self.loop.tick = _BATCH_DELAY
-        self._last_sent = monotonic()
-        with self.loop:
-            self.loop.call_later(_BATCH_DELAY, self._flush_rest)
-
-    def send_batch(self) -> None:
-        """Send as much of the batch as the queues accept."""
-        with self.loop:
-            self._send_batch()
-
-    def put(self, message: bytes, timeout: float | None = None) -> None:
-        """Add a message to the batch; see `is_streaming`.
-
-        Raises:
-            WouldBlock: the batch is full, and could not be sent within `timeout` seconds.
-        """
-        self.batch.append(message)
-        if len(message) >= SMALL:
-            self._large_bytes += len(message)
-        is_full = len(self.batch) >= MAX_BATCH or self._large_bytes >= _MAX_BYTES
-        if is_full and not self._flush(timeout, len(self.batch) - 1):
-            self.batch.pop()
-            raise WouldBlock("every peer's queue is full, or there is no peer")
-        if not self.is_streaming:
-            self.begin_stream()
-
-    def _flush(self, timeout: float | None, left: int = 0) -> bool:
-        """Send the batch until at most `left` messages remain; return False after a timeout."""
-        now = monotonic()
-        self._last_sent = now
-        while True:
-            with self.loop:
-                self._send_batch()
-                self._run_loop_if_due(now)
-            if len(self.batch) <= left:
-                return True
-            if timeout == 0 or not self.wait(CAN_SEND, timeout):
-                return False
-
-    def _send_batch(self) -> None:
-        batch = self.batch
-        socket = cast("Any", self.socket)
-        take = batch.popleft
-        messages = [take() for _ in range(len(batch))]
-        if not messages:
-            return
-        is_large = self._large_bytes > 0
-        self._large_bytes = 0
-        pipes = socket._writable
-        if not is_large and len(pipes) == 1 and pipes[0].room > len(messages):
-            pipes[0].write_many(messages)
-            return
-        pipes = [*pipes] if is_large else ()
-        for pipe in pipes:  # Several messages share one system call.
-            pipe._scheduled = True
-        sent = socket.send_many_nowait(messages)
-        for pipe in pipes:
-            pipe.flush()
-        batch.extendleft(reversed(messages[sent:]))
-
-    def _flush_rest(self) -> None:
-        """Flush a partial batch, and end the stream if it is idle."""
-        if self.socket.closed:
-            return
+    def send_batches(self) -> None:
+        """Write this socket's batch, and those that this thread has opened for other sockets."""
         if self.batch:
-            self._send_batch()
-            self._last_sent = monotonic()
-        elif monotonic() - self._last_sent > _STREAM_IDLE_TIME:
-            self.is_streaming = False
-            if not self.batch:  # Another thread may have appended meanwhile.
-                self.loop.tick = TICK
-                self._burst_length = 0
-                return
-        self.loop.call_later(_BATCH_DELAY, self._flush_rest)
+            self.batch.send()
+        if open_batches:
+            send_own_batches()
 
     # -- receiving ----------------------------------------------------------------------------------------
 
@@ -239,31 +163,64 @@ class BlockingSocket(Generic[S]):
 
     def next_message(self, timeout: float | None = None) -> Message:
         """Return the next message as `receive` does, but `bytes` if it has one frame."""
-        received = self.received
-        socket = cast("Any", self.socket)
         if self.is_lockstep and timeout is None:
             body = self.exchange_receive()
             if body is not None:
                 return body
+        if not self.received and self.wraps_entries():
+            frames: list[bytes] = cast("Any", self.socket)._unwrap(self.next_entry(timeout))
+            return frames[0] if len(frames) == 1 else frames
+        message: Message = self._take(self.received, timeout)
+        return message
+
+    def wraps_entries(self) -> bool:
+        """Return whether messages are read ahead into `entries`, for `next_entry`."""
+        return not self.is_lockstep and cast("Any", self.socket).wraps_entries()
+
+    def next_entry(self, timeout: float | None = None) -> Any:
+        """Return the next message as the socket has stored it; see `receive`."""
+        return self._take(self.entries, timeout)
+
+    def _take(self, queue: deque[Any], timeout: float | None) -> Any:
+        """Return the first item of `received` or `entries`, and read ahead if there is none."""
         while True:
             try:
-                return received.popleft()
+                return queue.popleft()
             except IndexError:  # There is none, or another thread took it.
                 pass
-            if not socket.can_receive:
-                socket.check_may_receive()
-                if not self.wait(CAN_RECEIVE, timeout) and not socket.closed:
-                    raise WouldBlock("no message arrived in time")
-            if not received:
-                try:
-                    with self.loop:
-                        received.extend(socket.recv_many_nowait())
-                except BaseException:  # Ctrl-C
-                    if self.is_lockstep and received:
-                        socket.give_back(received.popleft())
-                    raise
-            if len(received) > 1 and self.loop.has_waiter:
-                self.loop.wake()  # A waiting thread cannot see what this one has read ahead.
+            self._read_ahead(queue, timeout)
+
+    def _read_ahead(self, queue: deque[Any], timeout: float | None) -> None:
+        socket: Any = self.socket
+        began = monotonic()
+        if not socket.can_receive:
+            socket.check_may_receive()
+            if not self.wait(CAN_RECEIVE, timeout) and not socket.closed:
+                raise WouldBlock("no message arrived in time")
+        if queue:
+            return
+        try:
+            with self.loop:
+                if queue is self.entries:
+                    self._read_entries()
+                else:
+                    queue.extend(socket.recv_many_nowait())
+        except BaseException:  # Ctrl-C
+            if self.is_lockstep and queue:
+                socket.give_back(queue.popleft())
+            raise
+        if len(queue) > 1 and self.loop.has_waiter:
+            self.loop.wake()  # A waiting thread cannot see what this one has read ahead.
+        note_wait(began)
+
+    def _read_entries(self) -> None:
+        socket: Any = self.socket
+        if not socket._ready:
+            socket._refill()
+        if not socket._ready:
+            socket._check_open()
+        self.entries.extend(socket._ready)
+        socket._ready.clear()
 
     def put_back(self, message: Message) -> None:
         """Put a received message back, so that the next call returns it."""
@@ -278,10 +235,16 @@ class BlockingSocket(Generic[S]):
         Raises:
             WouldBlock: there was no room within `timeout` seconds; 0 to hand over only what fits.
         """
-        if self.batch and not self._flush(timeout) and timeout != 0:
-            raise WouldBlock("every peer's queue is full, or there is no peer")
-        while self.received:
-            cast("Any", self.socket)._ready.appendleft(self.received.pop())
+        self.send_batches()
+        while self.batch and timeout != 0 and not self.socket.closed:
+            if not self.wait(CAN_SEND, timeout):
+                raise WouldBlock("every peer's queue is full, or there is no peer")
+            self.batch.send()
+        if self.received or self.entries:
+            with self.loop.lock, suppress(IndexError):  # Another thread may take the last one.
+                for queue in (self.entries, self.received):
+                    while queue:
+                        cast("Any", self.socket)._ready.appendleft(queue.pop())
 
     def exchange_send(self, data: bytes) -> bool:
         """Send a request or reply if that is possible immediately; return False if `send` must be used."""
@@ -302,6 +265,8 @@ class BlockingSocket(Generic[S]):
         loop = self.loop
         socket: Any = self.socket
         answer: Any = None
+        if open_batches:
+            send_own_batches()
         try:
             with loop.lock:
                 link: StreamLink | None = socket.exchange_link()
@@ -329,6 +294,10 @@ class BlockingSocket(Generic[S]):
 
     def receive_message(self, timeout: float | None = None) -> ReceivedMessage:
         """Return the next message with its sender's properties; see `receive`."""
+        if self.wraps_entries():
+            entry = self.next_entry(timeout)
+            peer = entry.peer if type(entry) is Tagged else None
+            return ReceivedMessage(cast("Any", self.socket)._unwrap(entry), peer)
         with self.loop:
             self.loop.run_pending()
         if not self.wait(CAN_RECEIVE, timeout):
@@ -343,7 +312,7 @@ class BlockingSocket(Generic[S]):
         """The socket's readiness, as a mask of `CAN_RECEIVE` and `CAN_SEND`."""
         socket = self.socket
         state = 0
-        if self.received or socket.can_receive:
+        if self.received or self.entries or socket.can_receive:
             state |= CAN_RECEIVE
         if socket.can_send:
             state |= CAN_SEND
@@ -352,7 +321,7 @@ class BlockingSocket(Generic[S]):
     def poll_events(self) -> int:
         """Read what has arrived, and return the state."""
         if self.batch:
-            self.send_batch()
+            self.batch.send()
         self.loop.waits += 1  # A thread that keeps polling runs the loop, so the helper need not.
         if not self._read_all():
             self.loop.run_pending()
@@ -379,9 +348,12 @@ class BlockingSocket(Generic[S]):
 
     def wait(self, wanted: int, timeout: float | None = None) -> int:
         """Wait until a bit of `wanted` is set in `state`; return the set bits, or 0 after a timeout."""
-        if self.batch and wanted != CAN_SEND:
-            self.send_batch()
-        until = None if timeout is None else monotonic() + timeout
+        is_read_ahead = wanted == CAN_RECEIVE and (self.received or self.entries)
+        if is_read_ahead and self.interruption is None:
+            return CAN_RECEIVE
+        self.send_batches()
+        began = monotonic()
+        until = None if timeout is None else began + timeout
         if self.is_lockstep and wanted & CAN_RECEIVE and timeout != 0:
             body = self.exchange_receive(timeout)
             if body is not None:
@@ -396,6 +368,7 @@ class BlockingSocket(Generic[S]):
                 self.loop.wait(lambda: self.state & wanted or self.interruption or self.socket.closed, left)
             ready = self.state & wanted
         self.check()
+        note_wait(began)
         return ready
 
     def _wait_for_link(self, wanted: int, until: float | None) -> int | None:
@@ -453,6 +426,7 @@ class BlockingSocket(Generic[S]):
             finally:
                 self._waiting.discard(task)
 
+        self.send_batches()
         try:
             return self.loop.run(tracked, timeout)
         except asyncio.CancelledError:
@@ -463,8 +437,10 @@ class BlockingSocket(Generic[S]):
         """Raise `error()` in all threads that wait for this socket, now and later."""
         self.interruption = error
         self.received.clear()
+        self.entries.clear()
         with self.loop.lock:
             with self.loop:
+                self.batch.write()
                 for task in self._waiting:
                     task.cancel()
             if not self.loop.is_closed():
@@ -473,8 +449,9 @@ class BlockingSocket(Generic[S]):
     def abandon(self) -> None:
         """Disable the socket in a forked child, because it belongs to the parent."""
         self.loop.abandon()
-        self.is_streaming = False
+        self.batch.discard()
         self.received.clear()
+        self.entries.clear()
         self.interruption = self.foreign
 
     @staticmethod
@@ -525,6 +502,8 @@ class BlockingSocket(Generic[S]):
             ended()
 
         with self.loop:
+            self.batch.write()
+            self.entries.clear()
             self.loop.create_task(self.close_now(linger)).add_done_callback(finish)
 
     async def close_now(self, linger: int | None = None) -> int:
@@ -538,13 +517,13 @@ class BlockingSocket(Generic[S]):
         """Hand the batch to the socket; return whether it was accepted within `limit` milliseconds."""
         if self.socket.closed:  # A `with` block has ended before the batch was sent.
             return not self.batch
-        self._send_batch()
+        self.batch.write()
         if self.batch and limit:
             try:
                 async with timers.timeout(limit / 1000 if limit > 0 else None):
                     while self.batch:
-                        await cast("Any", self.socket).send(self.batch[0])
-                        self.batch.popleft()
+                        await cast("Any", self.socket)._wait_writable()
+                        self.batch.write()
             except (TimeoutError, SocketClosed):
                 return False
         return not self.batch

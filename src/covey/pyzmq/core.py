@@ -267,7 +267,6 @@ class Core(BlockingSocket[Any]):
         if self.interruption is None:
             # Wake other threads that are blocked on the socket.
             self.interruption = partial(ZMQError, errno.ENOTSOCK)
-        self.is_streaming = False
         self.received.clear()
         for endpoint in [*self.context_state.bound]:
             self._release_inproc(endpoint)

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Sequence
 from typing import Any
-
-from zmq.error import ZMQError
 
 from covey.blocking.poll import Item, poll
 
@@ -31,8 +28,12 @@ def zmq_poll(sockets: Sequence[tuple[Any, int]], timeout: int = -1) -> list[tupl
     given: dict[Item, Any] = {}
     items: list[tuple[Item, int]] = []
     for target, events in sockets:
-        item = _item(target)
-        given[item] = target if isinstance(target, Socket) else item
+        if isinstance(target, Socket):
+            item: Item = target._open()
+            given[item] = target
+        else:
+            item = _descriptor(target)
+            given[item] = item
         items.append((item, int(events)))  # Operations on enums take ten times as long.
     if not items:
         return []
@@ -41,11 +42,7 @@ def zmq_poll(sockets: Sequence[tuple[Any, int]], timeout: int = -1) -> list[tupl
     return [(given[item], events) for item, events in found]
 
 
-def _item(given: Any) -> Item:
-    if isinstance(given, Socket):
-        if given.closed:
-            raise ZMQError(errno.ENOTSOCK)
-        return given.core
+def _descriptor(given: Any) -> int:
     if isinstance(given, int):
         return given
     if not hasattr(given, "fileno"):

@@ -8,7 +8,7 @@ its queues. They call pyzmq's methods for all other cases. Subclasses with their
 from __future__ import annotations
 
 import sys
-from asyncio import get_running_loop
+from asyncio import Future, get_running_loop
 from collections.abc import Sequence
 from errno import ENOTSOCK
 from typing import Any
@@ -18,13 +18,15 @@ import zmq
 from zmq.constants import Flag
 from zmq.error import ZMQError
 
-from covey.blocking.socket import LARGE, MAX_BATCH, SMALL
-from covey.errors import WouldBlock
+from covey.errors import CoveyError
 
 from .errors import translated
 
 _SNDMORE = int(Flag.SNDMORE)
-_BATCH_LIMIT = MAX_BATCH - 1
+_DONTWAIT = int(Flag.DONTWAIT)
+_MIN_ASYNC_BURST_LENGTH = 32
+"""Burst length from which `zmq.asyncio` batches. It is short, because the program's event loop sends the batch as soon
+as the program waits for anything."""
 
 
 def add_shortcuts(sock: Any) -> None:
@@ -36,8 +38,9 @@ def add_shortcuts(sock: Any) -> None:
             sock.__dict__["send_multipart"] = _fast_send_multipart(sock)
     asynchronous = sys.modules.get("zmq.asyncio")
     if asynchronous is not None and kind is getattr(asynchronous, "Socket", None):
-        sock.__dict__["send"] = _async_send(sock)
-        sock.__dict__["recv"] = _async_recv(sock)
+        sock.core.batch.min_burst_length = _MIN_ASYNC_BURST_LENGTH
+        sock.__dict__.update(_async_senders(sock))
+        sock.__dict__.update(_async_receivers(sock))
     if kind.recv is zmq.Socket.recv:
         sock.__dict__["recv"] = _fast_recv(sock)
         if kind.recv_multipart is zmq.Socket.recv_multipart:
@@ -67,19 +70,20 @@ def _fast_send(sock: Any) -> Any:
         group: str | None = None,
     ) -> Any:
         """Send a frame; see pyzmq's documentation."""
-        is_single_frame = type(data) is bytes and not flags and not core.parts
-        if is_single_frame and core.is_streaming:
-            if len(data) < SMALL and len(batch) < _BATCH_LIMIT:
+        if type(data) is bytes and not flags and not core.parts:
+            if len(batch) < batch.limit and len(data) < batch.small:
                 append(data)
-                if not core.is_streaming:
-                    core.begin_stream()
+                if not batch.limit:
+                    batch.send()
                 return None
-            if len(data) <= LARGE:
-                with translated:
-                    return core.put(data, core.send_timeout_seconds)
-        if core.is_lockstep and is_single_frame and core.exchange_send(data):
-            return None
-        return fallback(_dereference(owner), data, flags, copy, track, routing_id, group)
+            if core.is_lockstep and core.exchange_send(data):
+                return None
+        has_options = not copy or track or routing_id is not None or group is not None
+        if type(data) is not bytes or has_options or core.is_closed:
+            return fallback(_dereference(owner), data, flags, copy, track, routing_id, group)
+        with translated:
+            core.send_frame(data, int(flags))
+        return None
 
     return send
 
@@ -116,6 +120,7 @@ def _fast_recv(sock: Any) -> Any:
 
 def _fast_send_multipart(sock: Any) -> Any:
     core = sock.core
+    add_to_batch = core.batch.add
     fallback = type(sock).send_multipart
     owner = ref(sock)
 
@@ -123,14 +128,17 @@ def _fast_send_multipart(sock: Any) -> Any:
         msg_parts: Sequence[Any], flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any
     ) -> Any:
         """Send a message; see pyzmq's documentation."""
-        frames = list(msg_parts)
+        frames = msg_parts if type(msg_parts) is list else list(msg_parts)
         has_options = not copy or track or kwargs
-        is_partial = flags & _SNDMORE or core.parts
-        is_unusual = has_options or is_partial or core.is_closed
-        if is_unusual or {*map(type, frames)} != {bytes}:
+        is_partial = int(flags) & _SNDMORE or core.parts
+        if has_options or is_partial or core.is_closed:
             return fallback(_dereference(owner), frames, flags, copy, track, **kwargs)
+        if add_to_batch(frames):
+            return None
+        if {*map(type, frames)} != {bytes}:
+            return fallback(_dereference(owner), frames, flags, copy, track)
         with translated:
-            core.send_frames(frames, flags)
+            core.send_frames(frames, int(flags))
         return None
 
     return send_multipart
@@ -138,6 +146,7 @@ def _fast_send_multipart(sock: Any) -> Any:
 
 def _fast_recv_multipart(sock: Any) -> Any:
     core = sock.core
+    received = core.received
     fallback = type(sock).recv_multipart
     owner = ref(sock)
 
@@ -145,63 +154,88 @@ def _fast_recv_multipart(sock: Any) -> Any:
         """Receive a message; see pyzmq's documentation."""
         if not copy or core.unread_frames or core.is_closed:
             return fallback(_dereference(owner), flags, copy, track)
+        if received:
+            try:
+                message = received.popleft()
+            except IndexError:  # Another thread took the message.
+                return recv_multipart(flags, copy, track)
+            return [message] if type(message) is bytes else message
         with translated:
-            return core.receive_frames(flags)
+            return core.receive_frames(int(flags))
 
     return recv_multipart
 
 
-def _async_send(sock: Any) -> Any:
+def _finished(result: Any) -> Future[Any]:
+    future: Future[Any] = Future()
+    future.set_result(result)
+    return future
+
+
+def _async_senders(sock: Any) -> dict[str, Any]:
     core = sock.core
-    batch = sock.core.batch
-    fallback = type(sock).send
+    batch = core.batch
+    kind = type(sock)
     owner = ref(sock)
+
+    def try_send(frames: list[Any], flags: int) -> bool:
+        """Send a message if that needs no wait and causes no error. pyzmq's methods handle those cases."""
+        sock = _dereference(owner)
+        # A message must not overtake those that wait in pyzmq's own queue.
+        if sock._send_futures or int(flags) & _SNDMORE or core.parts:
+            return False
+        if batch and batch.add(frames):
+            return True
+        wakes_receiver = core.is_lockstep and sock._recv_futures
+        if wakes_receiver or {*map(type, frames)} != {bytes}:
+            return False
+        try:
+            loop = get_running_loop()
+            core.send_frames(frames, _DONTWAIT)
+        except (CoveyError, ZMQError, RuntimeError):
+            return False
+        if batch:
+            loop.call_soon(core.send_batches)
+        return True
 
     def send(data: Any, flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any) -> Any:
         """Send a frame; see pyzmq's documentation."""
-        is_single_frame = type(data) is bytes and not flags and not core.parts
-        if core.is_lockstep and is_single_frame and core.exchange_send(data):
-            sent = get_running_loop().create_future()
-            sent.set_result(None)
-            return sent
-        is_simple = is_single_frame and copy and not kwargs
-        fits_batch = is_simple and core.can_batch and len(data) < SMALL
-        # A message must not overtake those that wait in pyzmq's own queue.
-        if fits_batch and core.socket.can_send and not _dereference(owner)._send_futures:
-            loop = get_running_loop()
-            if not batch:
-                loop.call_soon(core.send_batch)
-            sent = loop.create_future()
-            sent.set_result(None)
-            if len(batch) < _BATCH_LIMIT:
-                batch.append(data)
-                if not core.is_streaming:
-                    core.begin_stream()
-                return sent
-            try:
-                core.put(data, 0)
-                return sent
-            except WouldBlock:
-                pass  # pyzmq's method waits for room.
-        return fallback(_dereference(owner), data, flags, copy, track, **kwargs)
+        has_options = not copy or track or kwargs
+        if not has_options and try_send([data], flags):
+            return _finished(None)
+        return kind.send(_dereference(owner), data, flags, copy, track, **kwargs)
 
-    return send
+    def send_multipart(
+        msg_parts: Any, flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any
+    ) -> Any:
+        """Send a message; see pyzmq's documentation."""
+        has_options = not copy or track or kwargs
+        if not has_options and type(msg_parts) in (list, tuple) and try_send(msg_parts, flags):
+            return _finished(None)
+        return kind.send_multipart(_dereference(owner), msg_parts, flags, copy, track, **kwargs)
+
+    return {"send": send, "send_multipart": send_multipart}
 
 
-def _async_recv(sock: Any) -> Any:
-    received = sock.core.received
-    unread_frames = sock.core.unread_frames
-    fallback = type(sock).recv
+def _async_receivers(sock: Any) -> dict[str, Any]:
+    core = sock.core
+    kind = type(sock)
     owner = ref(sock)
+
+    def is_read_ahead() -> bool:
+        """Return whether the next message is at hand. Calls that already wait in pyzmq's own queue come first."""
+        return bool(core.received or core.entries) and not _dereference(owner)._recv_futures
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
-        has_single_frame = len(received) > 0 and not unread_frames and type(received[0]) is bytes
-        # Calls that already wait in pyzmq's own queue come first.
-        if has_single_frame and copy and not _dereference(owner)._recv_futures:
-            message = get_running_loop().create_future()
-            message.set_result(received.popleft())
-            return message
-        return fallback(_dereference(owner), flags, copy, track)
+        if copy and is_read_ahead():
+            return _finished(_dereference(owner)._shadow_sock.recv(_DONTWAIT))
+        return kind.recv(_dereference(owner), flags, copy, track)
 
-    return recv
+    def recv_multipart(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
+        """Receive a message; see pyzmq's documentation."""
+        if copy and is_read_ahead():
+            return _finished(_dereference(owner)._shadow_sock.recv_multipart(_DONTWAIT))
+        return kind.recv_multipart(_dereference(owner), flags, copy, track)
+
+    return {"recv": recv, "recv_multipart": recv_multipart}

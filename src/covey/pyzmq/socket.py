@@ -83,8 +83,10 @@ class Socket:
 
     def set(self, option: int, optval: int | bytes) -> None:
         """Set an option."""
+        core = self._open()
         with translated:
-            set_option(self._open(), option, optval)
+            core.send_batches()  # The option must not apply to earlier messages.
+            set_option(core, option, optval)
 
     def get(self, option: int) -> int | bytes:
         """Return an option."""

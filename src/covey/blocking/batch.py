@@ -1,0 +1,254 @@
+"""Collects the messages of a long burst on one socket, so that they share the loop's lock and their system calls.
+
+A batch is *open* while messages may join it without the lock. It is written, and thereby closed:
+
+- when a message does not fit, or the program makes another call on the socket;
+- before the thread that opened it waits for any socket;
+- before the event loop handles an event, so that peers and subscriptions do not change while it is open;
+- by a timer, if the program does none of this.
+"""
+
+from __future__ import annotations
+
+import atexit
+from collections.abc import Sequence
+from time import monotonic
+from typing import Any, Final
+
+from covey.internals import call_at_end_of_child
+from covey.native import native
+
+from .bursts import MAX_GAP
+from .helper import BATCH_TICK, TICK, helper
+from .loop import Loop
+from .outlets import Outlet
+
+SMALL: Final = 4096
+"""Smaller messages join a batch without their bytes being counted, because `_MAX_MESSAGES` of them stay below
+`_MAX_BYTES`."""
+_MAX_SIZE: Final = 128 * 1024
+"""Larger messages are not batched, because copying them costs far more than the call that a batch would save."""
+_MAX_MESSAGES: Final = 900
+"""The messages in a batch. It is below the default high-water mark of 1000, so an empty queue takes a whole batch."""
+_MAX_BYTES: Final = 4 << 20
+"""Maximum total size of the larger messages in a batch."""
+_MIN_BURST_LENGTH: Final = 1000
+"""Burst length from which messages are batched. Only then are further sends likely to write the batch."""
+_MAX_BURST_LENGTH: Final = 8 * _MIN_BURST_LENGTH
+"""The count stops here. Each gap halves it, so a burst survives a few gaps that the scheduler causes."""
+_WAIT_PER_MESSAGE: Final = 0.0005
+"""A busy server waits between its requests. That is no gap, but takes one message off the count for each such time, in
+seconds. Fewer messages than that would not pay for the batch's timer."""
+_MAX_PAUSE: Final = 0.05
+"""Seconds without a message after which a burst has ended, however long it was."""
+_get_ident = native("_thread", "get_ident")
+
+
+class _LastWait(native("_thread", "_local")):  # type: ignore[misc]
+    """When this thread last began and ceased to wait for a socket."""
+
+    times = 0.0, 0.0
+
+
+_last_wait: Final = _LastWait()
+open_batches: Final[dict[int, Batch]] = {}
+"""The open batches of this process, by their `id`."""
+
+
+class Batch(list[Any]):
+    """The messages that wait to be written together. It is a list, because fast paths append to it directly.
+
+    Such a path may append a single frame below `small` bytes while the batch is shorter than `limit`. Another thread
+    may close the batch meanwhile, so it must call `send` if `limit` is 0 afterwards.
+
+    Attributes:
+        limit: the number of messages that the batch may have; 0 while it is closed.
+        min_burst_length: the number of messages in a row after which the batch opens.
+    """
+
+    __slots__ = (
+        "_burst_length",
+        "_free_bytes",
+        "_has_large",
+        "_has_timer",
+        "_is_checked",
+        "_last_sent",
+        "_loop",
+        "_max_size",
+        "_outlet",
+        "_thread",
+        "limit",
+        "min_burst_length",
+        "small",
+    )
+
+    def __init__(self, loop: Loop, outlet: Outlet) -> None:
+        self._loop = loop
+        self._outlet = outlet
+        self._is_checked = not outlet.takes_any_frames
+        self._burst_length = 0
+        self._last_sent = 0.0
+        self._free_bytes = 0
+        self._max_size = 0
+        self._has_large = False
+        self._has_timer = False
+        self._thread = 0
+        self.limit = 0
+        self.small = 0
+        self.min_burst_length = _MIN_BURST_LENGTH
+
+    # -- without the lock ---------------------------------------------------------------------------------
+
+    def add(self, frames: Sequence[Any]) -> bool:
+        """Append a message if it fits and consists of `bytes`; return False if it must be sent in another way."""
+        ahead = len(self)
+        if ahead >= self.limit or not frames:
+            return False
+        size = 0
+        for frame in frames:
+            if type(frame) is not bytes:
+                return False
+            size += len(frame)
+        if size > self._max_size:
+            return False
+        if self._is_checked and not self._outlet.accepts(frames, size, ahead):
+            return False
+        if size >= SMALL:
+            if size >= self._free_bytes:
+                return False
+            self._free_bytes -= size
+            self._has_large = True
+        self.append(frames[0] if len(frames) == 1 else [*frames])
+        if not self.limit:
+            self.send()
+        return True
+
+    def continues_burst(self, now: float) -> bool:
+        """Count a message that has not joined the batch, and return whether it should open the next one."""
+        if self.limit:
+            return True
+        gap = now - self._last_sent
+        if gap >= _MAX_PAUSE:
+            self._burst_length = 0
+            return False
+        wait_began, wait_ended = _last_wait.times
+        waited = max(0.0, wait_ended - max(wait_began, self._last_sent))
+        if gap - waited >= MAX_GAP:
+            self._burst_length //= 2
+            return False
+        if waited:
+            self._burst_length = max(0, self._burst_length - int(waited / _WAIT_PER_MESSAGE))
+            return False  # This may be the only answer to a single request.
+        self._burst_length += 1
+        return self._burst_length > self.min_burst_length
+
+    def note_sent(self) -> None:
+        """Record that a message was sent. The time that this took is no gap in a burst."""
+        self._last_sent = monotonic()
+
+    def send(self) -> None:
+        """Write the batch from outside the event loop."""
+        if not self._loop.is_closed():
+            with self._loop:
+                self.write()
+
+    def discard(self) -> None:
+        """Drop the messages in a forked child, because the parent sends them."""
+        self._close()
+        self.clear()
+
+    # -- in the event loop --------------------------------------------------------------------------------
+
+    def open(self) -> None:
+        """Let messages join, as far as the socket has room for them."""
+        if self or self._outlet.socket.closed:
+            return
+        count, free_bytes, max_size = self._outlet.room()
+        if count <= 1:
+            return
+        if not self._has_timer:
+            self._start_timer()
+        self._free_bytes = min(free_bytes, _MAX_BYTES)
+        self._max_size = min(max_size, _MAX_SIZE)
+        self.small = min(max_size, SMALL) if self._outlet.takes_single_frames else 0
+        self._thread = _get_ident()
+        # The message that fills the queues is sent alone, so that `can_send` holds while a batch is open.
+        self.limit = min(count - 1, _MAX_MESSAGES)
+        open_batches[id(self)] = self
+        self._loop.batches[id(self)] = self.write
+
+    def write(self) -> None:
+        """Close the batch, and queue its messages. Some remain only if their peers have left meanwhile."""
+        self._close()
+        if not self:
+            return
+        messages = self.copy()  # Another thread may still be appending one.
+        has_large = self._has_large
+        self._has_large = False
+        del self[: self._outlet.write(messages, has_large=has_large)]
+        if self:
+            self._has_large = True
+        self._burst_length = min(self._burst_length + len(messages), _MAX_BURST_LENGTH)
+        self._last_sent = monotonic()
+
+    def _close(self) -> None:
+        self.limit = 0
+        open_batches.pop(id(self), None)
+        self._loop.batches.pop(id(self), None)
+
+    def _start_timer(self) -> None:
+        loop = self._loop
+        self._has_timer = True
+        loop.call_later(BATCH_TICK, self._on_timer)
+        loop.bursts_running += 1
+        loop.tick = BATCH_TICK
+        if loop.is_check_pending and loop.descriptor >= 0:
+            helper().check_later(loop, BATCH_TICK)
+        _send_at_exit()
+
+    def _on_timer(self) -> None:
+        """Write the batch, and stop the timer once the burst has ended."""
+        loop = self._loop
+        is_closed = self._outlet.socket.closed
+        if not is_closed:
+            self.write()
+        is_active = len(self) > 0 or monotonic() < self._last_sent + BATCH_TICK
+        if is_active and not is_closed:
+            loop.call_later(BATCH_TICK, self._on_timer)
+            return
+        self._has_timer = False
+        loop.bursts_running -= 1
+        if not loop.bursts_running:
+            loop.tick = TICK
+
+
+def send_own_batches() -> None:
+    """Write the batches that this thread has opened. It is about to wait, perhaps for the answers to them."""
+    thread = _get_ident()
+    for batch in open_batches.copy().values():
+        if batch._thread == thread:
+            batch.send()
+
+
+def note_wait(began: float) -> None:
+    """Record that this thread has waited for a socket, or read from one, until now."""
+    last_began, last_ended = _last_wait.times
+    is_same_wait = began - last_ended < MAX_GAP
+    _last_wait.times = last_began if is_same_wait else began, monotonic()
+
+
+def _send_all(_: object = None) -> None:
+    for batch in open_batches.copy().values():
+        batch.send()
+
+
+_sends_at_exit = False
+
+
+def _send_at_exit() -> None:
+    """Make sure that a program that ends without closing its sockets sends the end of its burst."""
+    global _sends_at_exit
+    if not _sends_at_exit:
+        _sends_at_exit = True
+        atexit.register(_send_all)
+        call_at_end_of_child(_send_all, _send_all)

@@ -1,0 +1,165 @@
+"""Batching changes nothing that a program can observe, for any socket type."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import threading
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+import covey.blocking as covey
+from tests.waiting import blocking_until
+
+_PROGRAM = Path(__file__).with_name("burst_scenarios.py")
+_LIBRARIES = ["blocking", pytest.param("backend", marks=pytest.mark.needs("zmq"))]
+
+
+def _run(*arguments):
+    done = subprocess.run([sys.executable, _PROGRAM, *arguments], capture_output=True, text=True, timeout=280)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@cache
+def _outcomes(library, mode):
+    return json.loads(_run(library, mode))
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("library", "reference"),
+    [
+        ("blocking", "blocking"),
+        pytest.param("backend", "backend", marks=pytest.mark.needs("zmq")),
+        pytest.param("blocking", "libzmq", marks=pytest.mark.needs("zmq")),
+        pytest.param("backend", "libzmq", marks=pytest.mark.needs("zmq")),
+    ],
+)
+def test_bursts_have_the_same_outcome_as_without_batches(library, reference):
+    batched = _outcomes(library, "batched")
+    plain = _outcomes(reference, "plain")
+    expected = {name: outcome["result"] for name, outcome in plain.items()}
+    assert {name: batched[name]["result"] for name in expected} == expected
+    assert all(result == [True] for name, result in expected.items() if name.startswith("ctrl_c"))
+    assert not any(outcome["batched"] for outcome in plain.values())
+    unbatched = [name for name, outcome in batched.items() if not outcome["batched"]]
+    assert all(name.startswith("high_water_mark") for name in unbatched), unbatched
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("how", ["exit", "exit without linger", "term", "child"])
+@pytest.mark.parametrize("library", _LIBRARIES)
+def test_a_program_that_ends_right_after_a_burst_sends_all_of_it(library, how):
+    with covey.Sub(rcvhwm=0) as sub:
+        sub.subscribe()
+        _run(library, "batched", "end_program", how, sub.bind("tcp://127.0.0.1:*"))
+        numbers = []
+        while (frames := sub.recv_multipart(timeout=60))[1] != b"end":
+            numbers.append(int(frames[1]))
+    assert numbers == [*range(int(frames[0]))]
+
+
+@pytest.fixture
+def pair():
+    """A PUSH and the PULL that it is connected to."""
+    with covey.Pull(rcvhwm=0) as pull, covey.Push(sndhwm=0, linger=0) as push:
+        push.connect(pull.bind("tcp://127.0.0.1:*"))
+        push.wait_connected(timeout=60)
+        yield push, pull
+
+
+def _open_batch(push):
+    """Send until a batch holds messages, and return how many were sent."""
+    push._fast.batch.min_burst_length = 0
+    count = 0
+    while len(push._fast.batch) < 3:
+        push.send(b"")
+        count += 1
+    return count
+
+
+def test_a_short_burst_is_not_batched(pair):
+    push, _ = pair
+    for _ in range(900):
+        push.send_multipart([b"a", b"b"])
+        assert not push._fast.batch
+
+
+def test_a_message_after_a_pause_is_not_batched(pair):
+    push, _ = pair
+    _open_batch(push)
+    blocking_until(lambda: not push._fast.batch._has_timer)
+    push.send(b"alone")
+    assert not push._fast.batch
+
+
+def test_requests_in_a_row_are_not_batched(pair):
+    push, pull = pair
+    push._fast.batch.min_burst_length = 0
+    for _ in range(200):
+        push.send(b"request")
+        assert not push._fast.batch
+        pull.recv()
+
+
+def test_a_thread_sends_its_batch_before_it_calls_another_socket(pair):
+    push, pull = pair
+    _open_batch(push)
+    assert not pull.closed
+    assert not push._fast.batch
+
+
+def test_a_message_is_sent_even_if_another_thread_closes_the_batch_while_it_joins(pair):
+    push, pull = pair
+    batch = push._fast.batch
+
+    class Frames(list):
+        def __iter__(self):
+            closer = threading.Thread(target=batch.send)
+            closer.start()
+            closer.join()
+            return super().__iter__()
+
+    count = _open_batch(push)
+    while not batch.add(Frames([b"late"])):  # The timer has closed the batch.
+        count += _open_batch(push)
+    assert not batch
+    assert [pull.recv(timeout=60) for _ in range(count + 1)][-1] == b"late"
+
+
+def test_a_closed_socket_refuses_messages_right_after_a_burst(pair):
+    push, _ = pair
+    _open_batch(push)
+    push.close()
+    for _ in range(10):
+        with pytest.raises(covey.SocketClosed):
+            push.send(b"")
+
+
+def test_a_burst_does_not_hide_that_a_message_is_too_large_for_the_peer():
+    with covey.Pull(maxmsgsize=100, rcvhwm=0) as pull, covey.Push(sndhwm=0, linger=0) as push:
+        push.connect(pull.bind("tcp://127.0.0.1:*"))
+        push.wait_connected(timeout=60)
+        for send in (push.send, lambda body: push.send_multipart([b"", body])):
+            _open_batch(push)
+            with pytest.raises(covey.MessageTooLarge):
+                send(bytes(101))
+
+
+def test_messages_that_a_dish_has_read_ahead_keep_their_groups():
+    with covey.Radio() as radio, covey.Dish() as dish:
+        dish.join("a")
+        dish.join("b")
+        dish.connect(radio.bind("tcp://127.0.0.1:*"))
+        radio.wait_joined("b", timeout=60)
+        for number, group in enumerate("aabbaba"):
+            radio.send(b"%d" % number, group)
+        blocking_until(lambda: dish.statistics().messages_received == 7)
+        assert [dish.recv(), next(dish), dish.recv_with_group()] == [b"0", b"1", ("b", b"2")]
+        dish.leave("b")
+        assert [dish.recv_multipart(timeout=60), dish.recv_with_group(timeout=60)] == [[b"4"], ("a", b"6")]
