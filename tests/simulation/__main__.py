@@ -49,10 +49,13 @@ class Outcome(NamedTuple):
     """The simulated seconds and the CPU seconds until members depart, if they do."""
     digest: int
     violations: dict[str, str]
+    accepted: dict[str, str]
 
     def __str__(self):
         head = f"seed {self.seed} ({self.description}): {self.seconds:.0f} s, digest {self.digest:08x}"
-        return "\n    ".join([head, *(f"{name}: {detail}" for name, detail in self.violations.items())])
+        violations = [f"{name}: {detail}" for name, detail in self.violations.items()]
+        accepted = [f"accepted ({kind}): {detail}" for kind, detail in self.accepted.items()]
+        return "\n    ".join([head, *violations, *accepted])
 
 
 def play(seed, options, folder):
@@ -93,7 +96,8 @@ def play(seed, options, folder):
         timeline.error("the scenario", error)
     sys.stdout.flush()
     cost = scenario.departures_at and (scenario.departures_at, scenario.cpu_time_at_departures - started)
-    return Outcome(seed, str(scenario), scenario.size, world.now, cost, timeline.digest, timeline.violations)
+    findings = timeline.violations, timeline.accepted
+    return Outcome(seed, str(scenario), scenario.size, world.now, cost, timeline.digest, *findings)
 
 
 def _part_of(scenario, options):
@@ -170,9 +174,8 @@ def _outcome_of(reader, seed, process):
             return reader.recv()
         except EOFError:
             process.join()
-            return Outcome(
-                seed, "unfinished", 0, 0, None, 0, {"errors": f"its process {exit_text(process.exitcode)}"}
-            )
+            violations = {"errors": f"its process {exit_text(process.exitcode)}"}
+            return Outcome(seed, "unfinished", 0, 0, None, 0, violations, {})
 
 
 def _interrupt(*_):
@@ -214,7 +217,7 @@ def parse_arguments():
         metavar="BUG",
         help=f"inject these bugs: {', '.join(OLD_BUGS)}",
     )
-    add("--state", help="test only that all readers agree on current values, with keepers and MQTT brokers")
+    add("--state", help="test only the current values of topics, with keepers and MQTT brokers")
     add("--brief", help="test only that small meshes heal after a few faults, which is much faster")
     parser.add_argument(
         "--trial",
@@ -257,7 +260,7 @@ def explore(options, outcomes):
             for done, outcome in enumerate(played, 1):
                 outcomes.append(outcome)
                 failed += bool(outcome.violations)
-                if outcome.violations or options.all or options.timeline:
+                if outcome.violations or outcome.accepted or options.all or options.timeline:
                     show_progress()
                     print(outcome, flush=True)
                 if failed and options.first:
@@ -295,6 +298,8 @@ def main():
     print(
         f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"
     )
+    if accepted := sorted(outcome.seed for outcome in outcomes if outcome.accepted):
+        print(f"Seeds with disagreements of the accepted kinds: {','.join(map(str, accepted))}")
     if costs := [outcome.whole_mesh for outcome in outcomes if outcome.nodes == 6 and outcome.whole_mesh]:
         seconds, cpu_seconds = map(sum, zip(*costs, strict=True))
         print(f"Meshes of six nodes ran at {seconds / cpu_seconds:.0f} simulated seconds per CPU second.")

@@ -12,6 +12,7 @@
 | `state.py` | with `--state`, how programs, keepers and brokers change a few topics while they come and go |
 
 `scenario.py` runs them, and `invariants.py` states what must hold; `streams.py` checks each message, and
-`requests.py` each call and job. `old_bugs.py` brings fixed bugs back, to test the explorer itself, and
-`server.py` runs those tests without importing covey for each.
+`requests.py` each call and job. For `--state`, `holders.py` follows keepers and brokers, and `writes.py` the writers.
+`old_bugs.py` brings fixed bugs back, to test the explorer itself, and `server.py` runs those tests without importing
+covey for each.
 """

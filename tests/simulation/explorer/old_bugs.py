@@ -276,3 +276,11 @@ def busy_worker_is_dropped():
 @_bug("handlers", "--drills cancellation")
 def cancelled_handler_continues():
     _disable("covey.mesh.services.provider:Provider.handle_forget")
+
+
+# State
+
+
+@_bug("last write", "--state", first_seed=5)
+def values_are_ranked_by_timestamp():
+    _replace("covey.mesh.topics.current:sent_of", lambda message: message.published)

@@ -1,6 +1,7 @@
 """One seed's scenario for `--state`: programs, keepers and MQTT brokers change a few topics while they come and go.
 
-In most seeds, the clocks of keepers and brokers also step both ways or start in 1970, or all hosts lose power.
+In most seeds, the clocks of keepers and brokers also step both ways or start in 1970, or all hosts lose power. In any
+seed, a program that has lost power may boot in 1970.
 
 Its invariants:
 
@@ -10,6 +11,16 @@ Its invariants:
 - *convergence*: by then, a stored value that is current has replaced the copies of all keepers and brokers.
 - *last words*: by then, no value is current whose author has died with last words on its topic.
 - *replaced*: at no time does a keeper or broker return to a value that it has seen replaced (`holders.py`).
+- *last write*: once the mesh is quiet, `get` has the last write of a topic's only writer (`writes.py`).
+
+The manual admits three kinds of disagreement, which are reported without failing:
+
+- *shared last words*: holders disagree about last words on a topic that has several writers.
+- *wrong clock*: a holder has the wrong one of two values, and since the first, the clock of some holder has changed,
+  or a program has restored a value with a date from before its own clock changed.
+- *missed will*: a broker has restored a device's value from its file, although a keeper has that device's will.
+
+Readers may differ only on a topic on which holders disagree in one of these ways.
 """
 
 from __future__ import annotations
@@ -31,6 +42,7 @@ from covey.tools.commands.pub import wait_for_subscribers
 
 from ..mqtt.site import PORT, Device, retained_at
 from .holders import HolderHistory, values_of_broker, values_of_keeper
+from .writes import Writes
 
 _SHARED = ("house/config", "house/mode")
 _ROUNDS = 3
@@ -41,6 +53,8 @@ _PAUSES = (0.3, 0.3, 1.0, 6.0)
 """Seconds between steps. Values that are closer together than clocks can tell have no order to agree on."""
 _CLOCK_STEPS = (-3600, -5, 5, 3600)
 _SAMPLING_INTERVAL = 0.25
+_RECONNECTION_TIME = 10.0
+"""Seconds within which a host that was cut off has found the others again."""
 
 
 class Role:
@@ -50,8 +64,11 @@ class Role:
         self.host = host
         self.kind = kind
         self.process = None
-        self.wills = []
-        """Those of this run, and of its devices."""
+        self.started_at = inf
+        """When this run began; infinite if it has ended."""
+        self.cut_off_until = -inf
+        self.wills = {}
+        """The topic of each will of this run, and of its devices."""
         self.saved = None
         """The topic, value and date that a program restores when it starts."""
         self.devices = {}
@@ -61,7 +78,12 @@ class Role:
         """Returns what a running keeper or broker takes for current."""
         self.history = HolderHistory()
         self.has_lost_power = False
+        self.clock_set_at = -inf
         self._path = None
+
+    @property
+    def reachable_since(self):
+        return max(self.started_at, self.cut_off_until + _RECONNECTION_TIME)
 
     def next_file(self, folder):
         """Return a copy of the last run's database, on which a killed process still has its lock."""
@@ -99,8 +121,14 @@ class StateScenario:
         self._will_topics = random.Random(f"last words {world.seed}")
         self._deaths = random.Random(f"deaths {world.seed}")
         self._clocks = random.Random(f"clocks {world.seed}")
+        self._program_clocks = random.Random(f"program clocks {world.seed}")
         self._has_bad_clocks = self._clocks.random() < 0.6
         self._has_power_failures = self._clocks.random() < 0.6
+        self._misdated_at = -inf
+        """When a wrong clock may last have falsified the dates of earlier values."""
+        self._writes = Writes([role for role in self._roles if role.kind == "keeper"])
+        self._disputes = {}
+        """The topics on which holders disagree in an accepted way at this check, each with the kind."""
         self._running_readers = []
         self._dead_values = set()
         """Those that their authors' last words have replaced."""
@@ -149,6 +177,7 @@ class StateScenario:
                 await step()
                 if self._has_bad_clocks and self._clocks.random() < 0.25:
                     self._step_clock()
+                self._correct_program_clocks()
                 await asyncio.sleep(self._random.choice(_PAUSES))
             if self._deaths.random() < 0.5:
                 await self._die_together()
@@ -171,9 +200,11 @@ class StateScenario:
     def _new_value(self, word="value"):
         return f"{word}-{next(self._numbers)}".encode()
 
-    def _new_will(self, role):
-        role.wills.append(self._new_value("gone"))
-        return role.wills[-1]
+    def _new_will(self, role, topic):
+        will = self._new_value("gone")
+        role.wills[will] = topic
+        self._writes.add_writer(topic, role.host.name)
+        return will
 
     def _will_topic(self, name):
         """Return the topic for last words: their author's own, or one on which others publish too."""
@@ -181,8 +212,10 @@ class StateScenario:
         self._timeline.note(f"{name} has last words on {topic}")
         return topic
 
-    def _note_published(self, who, topic, value):
+    def _note_published(self, who, topic, value, role=None):
         self._times[value] = self._world.now
+        self._writes.add_writer(topic, who if role is None else role.host.name)
+        self._writes.add_value(topic, value, role, self._world.now)
         self._timeline.note(f"{who} publishes {value} on {topic}")
 
     def _note_away(self, host, seconds=0):
@@ -197,16 +230,21 @@ class StateScenario:
         self._timeline.show(f"    watcher gets {message.data} from {message.sender.name} on {message.topic}")
 
     async def _start(self, role):
-        has_no_battery = self._has_bad_clocks and role.kind != "program" and self._clocks.random() < 0.5
-        if role.has_lost_power and has_no_battery:
+        if role.kind == "program":
+            has_no_battery = self._program_clocks.random() < 0.5
+        else:
+            has_no_battery = self._has_bad_clocks and self._clocks.random() < 0.5
+        boots_in_1970 = role.has_lost_power and has_no_battery
+        if boots_in_1970:
             self._timeline.note(f"FAULT {role.host.name} boots in 1970")
-            role.host.clock_offset = 10 - self._clients.call(time.time)
+            self._set_clock(role, 10 - self._clients.call(time.time))
         if role.has_lost_power:
             role.host.booted_at = self._world.loop.now
         role.has_lost_power = False
         self._timeline.note(f"{role.host.name} starts")
         self._note_away(role.host)
         process = role.process = await role.host.start_node(role.host.name)
+        role.started_at = self._world.now
         node, path = process.node, role.next_file(self._folder)
         if role.kind == "keeper":
             keeper = await process.enter(process.call(node.keeper, "house/**", path))
@@ -222,19 +260,26 @@ class StateScenario:
                 topic, value, sent = role.saved
                 self._timeline.note(f"{role.host.name} restores {value}")
                 self._dead_values.discard(value)
+                if role.clock_set_at > self._times[value]:
+                    self._misdated_at = self._world.now
                 await process.run(node.keep(topic, value, sent=sent))
             will_topic = self._will_topic(role.host.name)
-            await process.run(node.last_words(will_topic, self._new_will(role), always=True))
+            await process.run(node.last_words(will_topic, self._new_will(role, will_topic), always=True))
             role.values_before_will = {will_topic: []}
+            if boots_in_1970:  # By its own clock, this is older than all that it has said before.
+                await self._publish_on(role, f"house/{role.host.name}")
 
     async def _publish(self):
         if programs := self._running("program"):
             role = self._random.choice(programs)
-            topic, value = self._random.choice((*_SHARED, f"house/{role.host.name}")), self._new_value()
-            self._note_published(role.host.name, topic, value)
-            role.values_before_will.get(topic, []).append(value)
-            role.saved = topic, value, role.process.call(time.time)
-            await role.process.run(role.process.node.publish(topic, value, keep=True))
+            await self._publish_on(role, self._random.choice((*_SHARED, f"house/{role.host.name}")))
+
+    async def _publish_on(self, role, topic):
+        value = self._new_value()
+        self._note_published(role.host.name, topic, value, role)
+        role.values_before_will.get(topic, []).append(value)
+        role.saved = topic, value, role.process.call(time.time)
+        await role.process.run(role.process.node.publish(topic, value, keep=True))
 
     async def _forget(self):
         if programs := self._running("program"):
@@ -242,6 +287,7 @@ class StateScenario:
             self._timeline.note(f"{role.host.name} forgets {topic}")
             self._forgotten_at[topic] = self._world.now
             self._withdrawn_at[topic] = self._world.now
+            self._writes.add_writer(topic, "forget")  # Afterwards, the last write need not count.
             role.values_before_will.pop(topic, None)
             await role.process.run(role.process.node.forget(topic))
 
@@ -252,20 +298,21 @@ class StateScenario:
         name, run = f"{role.host.name}-device", self._clients.run
         status = f"house/{name}"
         if name not in role.devices:
-            will_topic, will = self._will_topic(name), self._new_will(role)
+            will_topic = self._will_topic(name)
+            will = self._new_will(role, will_topic)
             device = await run(Device.connect(role.process, name, will=(will_topic, will, 1, True)))
             role.devices[name] = device, will_topic, will
         device, will_topic, will = role.devices[name]
         topic = self._random.choice((*_SHARED, status, status))
         value = b"" if self._random.random() < 0.2 else self._new_value()
-        self._note_published(name, topic, value)
+        self._note_published(name, topic, value, role)
         if not value:
             self._forgotten_at[topic] = self._world.now
         await run(device.publish(topic, value, retain=True))
         if self._random.random() < 0.2:
             await asyncio.sleep(0.3)
-            self._note_published(name, will_topic, will)
-            role.wills.remove(will)
+            self._note_published(name, will_topic, will, role)
+            del role.wills[will]
             await run(role.devices.pop(name)[0].abort())
 
     async def _run_command(self):
@@ -297,7 +344,7 @@ class StateScenario:
         roles = self._deaths.sample(candidates, min(len(candidates), self._deaths.randint(2, 3)))
         topic = self._deaths.choice(_SHARED)
         for role in roles:
-            will = self._new_will(role)
+            will = self._new_will(role, topic)
             self._timeline.note(f"{role.host.name} has last words {will} on {topic}")
             if role.kind == "program":
                 await role.process.run(role.process.node.last_words(topic, will, always=True))
@@ -314,10 +361,21 @@ class StateScenario:
         host = role.host
         is_in_1970 = host.clock_offset < -1e9
         if is_in_1970 or (host.clock_offset and self._clocks.random() < 0.7):
-            host.clock_offset = 0
+            self._set_clock(role, 0)
         else:
-            host.clock_offset += self._clocks.choice(_CLOCK_STEPS)
-        self._timeline.note(f"FAULT the clock of {host.name} is set to {host.clock_offset:+g} s")
+            self._set_clock(role, host.clock_offset + self._clocks.choice(_CLOCK_STEPS))
+
+    def _correct_program_clocks(self):
+        for role in self._running("program"):
+            if role.host.clock_offset < -1e9 and self._program_clocks.random() < 0.1:
+                self._set_clock(role, 0)
+
+    def _set_clock(self, role, offset):
+        role.host.clock_offset = offset
+        role.clock_set_at = self._world.now
+        self._timeline.note(f"FAULT the clock of {role.host.name} is set to {offset:+g} s")
+        if role.kind != "program":
+            self._misdated_at = self._world.now
 
     async def _fail_power(self):
         """Let all hosts lose power. Most boot again, in any order."""
@@ -338,6 +396,9 @@ class StateScenario:
         for role in roles:
             self._timeline.note(f"FAULT {role.host.name} {how}")
             self._times |= dict.fromkeys(role.wills, self._world.now)
+            # Of several wills of one node on a topic, the last one counts.
+            for topic, will in {topic: will for will, topic in role.wills.items()}.items():
+                self._writes.add_death(topic, will, role, self._world.now)
             self._note_away(role.host)
             self._dead_values.update(*role.values_before_will.values())
             role.read_values = None
@@ -350,7 +411,7 @@ class StateScenario:
                 role.process.kill()
             else:
                 role.host.crash()
-            role.process, role.wills = None, []
+            role.process, role.wills, role.started_at = None, {}, inf
         await asyncio.gather(*exits)
         for role in roles:
             for device, _, _ in role.devices.values():
@@ -363,6 +424,9 @@ class StateScenario:
         seconds = self._random.choice((1, 8, 15))
         self._timeline.note(f"FAULT {host.name} is cut off for {seconds} s")
         self._note_away(host, seconds)
+        for role in self._roles:
+            if role.host is host:
+                role.cut_off_until = max(role.cut_off_until, self._world.now + seconds)
 
         async def cut():
             with self._world.cut(host, others):
@@ -375,6 +439,7 @@ class StateScenario:
     async def _sample_holders(self):
         while True:
             await asyncio.sleep(_SAMPLING_INTERVAL)
+            self._writes.note_stored(self._world.now)
             for role in self._roles:
                 if role.read_values is not None:
                     self._sample(role)
@@ -382,12 +447,12 @@ class StateScenario:
     def _sample(self, role):
         for topic, value in role.history.changes(role.read_values()):
             self._timeline.show(f"    {role.host.name} holds {value} on {topic}")
-            is_presumed = value.startswith(b"gone") and value not in self._times
+            is_presumed = _is_will(value) and value not in self._times
             replacement = role.history.add(topic, value, self._world.now, is_presumed=is_presumed)
             was_withdrawn = self._withdrawn_at.get(topic, -inf) >= self._times.get(value, -inf) > -inf
             if replacement is not None and not was_withdrawn:
                 detail = f"{role.host.name} returns to {value} on {topic}, after {replacement}"
-                self._timeline.violation("replaced", detail)
+                self._report("replaced", detail, self._accepted_kind(topic, value, replacement))
 
     def _check_holders(self, stored):
         for role in self._roles:
@@ -400,7 +465,31 @@ class StateScenario:
                 is_final = is_deleted or role.history.has_seen_replaced(topic, value)
                 if must_hold and not is_final and held.get(topic) != value:
                     detail = f"{role.host.name} holds {held.get(topic)} on {topic}, but {value} is current"
-                    self._timeline.violation("convergence", detail)
+                    kind = self._accepted_kind(topic, held.get(topic, b""), value)
+                    if not kind and self._has_missed_will(role, topic, held.get(topic), value):
+                        kind = "missed will"
+                    self._disputes[topic] = kind
+                    self._report("convergence", detail, kind)
+
+    def _accepted_kind(self, topic, wrong, right):
+        """Return why a holder may have preferred one value to another; None if it may not."""
+        if self._writes.is_shared(topic) and (_is_will(wrong) or _is_will(right)):
+            return "shared last words"
+        first = min(self._times.get(value, inf) for value in (wrong, right) if value)
+        return "wrong clock" if self._misdated_at >= first else None
+
+    def _has_missed_will(self, role, topic, held, current):
+        is_from_earlier_run = self._times.get(held, inf) < self._times.get(current, inf) < role.started_at
+        return (
+            role.kind == "broker" and topic.endswith("-device") and _is_will(current) and is_from_earlier_run
+        )
+
+    def _check_last_writes(self, current):
+        for topic, value in self._writes.lost(current):
+            detail = (
+                f"`get` has {current.get(topic)} on {topic}, but its only writer has written {value} later"
+            )
+            self._report("last write", detail, self._accepted_kind(topic, current.get(topic, b""), value))
 
     async def _check(self):
         self._timeline.note("CHECK")
@@ -412,8 +501,14 @@ class StateScenario:
         await asyncio.sleep(3)
         newest = {message.topic: message for message in await visitor.run(visitor.node.get("house/"))}
         current = {topic: message.data for topic, message in newest.items()}
-        for role in self._running("broker"):
-            retained = await self._clients.run(retained_at(role.process))
+        clients = {
+            role: await self._clients.run(retained_at(role.process)) for role in self._running("broker")
+        }
+        # A broker learns of a value only once a client asks for its topic.
+        self._disputes = {}
+        self._check_holders({topic: message.data for topic, message in newest.items() if message.stored})
+        self._check_last_writes(current)
+        for role, retained in clients.items():
             for message in retained:
                 self._check_not_outranked(role, message, current.get(message.topic))
                 if not message.retain:
@@ -421,17 +516,13 @@ class StateScenario:
             readers[f"a client of {role.host.name}"] = {
                 message.topic: message.payload for message in retained
             }
-        # A broker learns of a value only once a client asks for its topic.
-        self._check_holders({topic: message.data for topic, message in newest.items() if message.stored})
         await visitor.exit()
         self._timeline.note(f"current: {current}")
         for reader, values in readers.items():
             values = {topic: value for topic, value in values.items() if value}
             for topic in sorted({*values, *current}):
                 if values.get(topic) != current.get(topic):
-                    self._fail(
-                        f"{reader} has {values.get(topic)} on {topic}, but `get` has {current.get(topic)}"
-                    )
+                    self._differ(topic, f"{reader} has {values.get(topic)}", current.get(topic))
         for topic, value in current.items():
             if value not in self._times:
                 self._fail(f"{value} is current on {topic}, but its author is alive")
@@ -445,7 +536,7 @@ class StateScenario:
     def _check_not_outranked(self, broker, message, current):
         is_simultaneous = self._times.get(message.payload, -inf) == self._times.get(current, inf)
         if is_simultaneous and message.payload != current:
-            self._fail(f"a client of {broker.host.name} gets {message.payload}, but `get` has {current}")
+            self._differ(message.topic, f"a client of {broker.host.name} gets {message.payload}", current)
 
     def _check_running(self, topic, value, current):
         published = self._times.get(current, inf)
@@ -453,10 +544,23 @@ class StateScenario:
         ours = self._times.get(value, -inf)
         has_vanished = ours > published or (ours == published and self._holder_away_until > published)
         if value != current and not (has_returned or has_vanished):
-            self._fail(f"a running subscription has {value} on {topic}, but `get` has {current}")
+            self._differ(topic, f"a running subscription has {value}", current)
+
+    def _differ(self, topic, observation, current):
+        self._report("state", f"{observation} on {topic}, but `get` has {current}", self._disputes.get(topic))
 
     def _fail(self, detail):
         self._timeline.violation("state", detail)
+
+    def _report(self, invariant, detail, accepted_kind):
+        if accepted_kind:
+            self._timeline.accept(accepted_kind, detail)
+        else:
+            self._timeline.violation(invariant, detail)
+
+
+def _is_will(value):
+    return value.startswith(b"gone")
 
 
 async def _follow(process, on_message=lambda _message: None, **options):

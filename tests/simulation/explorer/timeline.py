@@ -15,12 +15,14 @@ class Timeline(logging.Handler):
 
     Attributes:
         violations: the first description of each violated invariant.
+        accepted: the same for each kind of disagreement that the manual admits.
         warned: the names of the processes that have logged a warning, other than that their mesh is open.
     """
 
     def __init__(self, world, folder, *, prints, prints_packets=False):
         super().__init__()
         self.violations = {}
+        self.accepted = {}
         self.warned = set()
         self.digest = 0
         self._world = world
@@ -40,6 +42,10 @@ class Timeline(logging.Handler):
     def violation(self, invariant, detail):
         self.note(f"VIOLATION of {invariant}: {detail}")
         self.violations.setdefault(invariant, f"at {self._world.now:.1f} s, {detail}")
+
+    def accept(self, kind, detail):
+        self.note(f"ACCEPTED ({kind}): {detail}")
+        self.accepted.setdefault(kind, f"at {self._world.now:.1f} s, {detail}")
 
     def emit(self, record):
         process = PROCESS.get()

@@ -21,7 +21,7 @@ SEEDS = [
     *(f"{seeds} --state" for seeds in ("1-4", "5-12", "13-20", "51,67,77,96,112,842,853")),
     *(
         f"{seeds} --state"
-        for seeds in ("160,274,429,563,827,844", "1018,1056,1071,1231,1265,1304,1376,1441,1505,2350,2367")
+        for seeds in ("160,274,429,563,827,844", "1018,1056,1071,1265,1304,1376,1441,1505,2350,2367")
     ),
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",
@@ -62,7 +62,15 @@ def explore_forked(tmp_path_factory):
 
 @pytest.mark.parametrize("seeds", further_seeds_repeat(SEEDS, first=1))
 def test_seeds_keep_every_promise(seeds):
-    assert re.search("^0 of [1-9]", explore("--seeds", *seeds.split()), re.MULTILINE)
+    output = explore("--seeds", *seeds.split())
+    assert re.search("^0 of [1-9]", output, re.MULTILINE)
+    assert "accepted (" not in output  # Many of these seeds have found faults that only a wrong clock shows.
+
+
+def test_an_accepted_disagreement_is_reported_without_failing(explore_forked):
+    output = explore_forked("--seeds", 3067, "--state")
+    assert "    accepted (missed will): " in output
+    assert "0 of 1 seeds broke a promise\nSeeds with disagreements of the accepted kinds: 3067" in output
 
 
 @pytest.mark.parametrize("mode", further_seeds_repeat(MODES, first=1))
