@@ -62,8 +62,7 @@ class CertificateDirectory:
 
     Args:
         path: the directory. Files that are not certificates are ignored. So are renamed certificates and editors'
-            copies: names that continue after `.key` or `.cert`, as `alice.key.revoked` does, or end with `~`, `#`,
-            `.revoked`, `.disabled`, `.bak`, `.old` or `.orig`.
+            copies, such as `alice.key.revoked` and `alice.key~`.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
