@@ -17,12 +17,14 @@ def table_of(benchmark, *arguments):
 
 
 @pytest.mark.lan
-@pytest.mark.needs("cyclonedds")
 @pytest.mark.needs("lcm")
 @pytest.mark.needs("zenoh")
 def test_the_fan_out_benchmark_runs_every_program() -> None:
-    heading, _, wire_bytes, *_ = table_of("fan_out", "--smoke", "12")
-    assert heading[3:] == ["covey", "covey-tcp", "cyclonedds", "lcm", "zenoh"]
+    programs = ["covey", "covey-tcp", "cyclonedds", "lcm", "zenoh"]
+    if sys.version_info >= (3, 14):
+        programs.remove("cyclonedds")  # It has no wheels, so the group `interop` leaves it out.
+    heading, _, wire_bytes, *_ = table_of("fan_out", "--smoke", "--programs", ",".join(programs), "12")
+    assert heading[3:] == programs
     assert all(float(ratio) > 0 for ratio in wire_bytes[3:])
 
 

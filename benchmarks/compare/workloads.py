@@ -245,7 +245,8 @@ class Meter:
         self._world.network.taps.remove(self._count)
         package = str(Path(covey.__file__).parent)
         for entry in self._profile.getstats():
-            if entry.code.co_filename.startswith(package):
+            is_builtin = isinstance(entry.code, str)  # Python 3.15 lists some despite `builtins=False`.
+            if not is_builtin and entry.code.co_filename.startswith(package):
                 self.python_calls += entry.callcount
         self.megabytes = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - self._memory) / 1024
 

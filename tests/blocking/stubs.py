@@ -188,7 +188,8 @@ class Stubs:
             result = self.text(inspect.signature(original.fget).return_annotation, original.fget.__module__)
             return f"    @property\n    def {name}(self) -> {result}: ...\n"
         if arguments := typing.get_args(getattr(original, "__orig_class__", None)):  # a generic descriptor
-            return f"    {name}: {getattr(arguments[0], '__name__', arguments[0])}\n"
+            (value,) = arguments
+            return f"    {name}: {value.__name__ if isinstance(value, type) else value}\n"
         if name in Options.__annotations__:
             option = Options.__annotations__[name]
             return f"    {name}: {self.text(option.__forward_arg__, Options.__module__)}\n"

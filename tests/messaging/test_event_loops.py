@@ -11,6 +11,7 @@ import pytest
 from covey.errors import StateError
 from covey.messaging import Pub, Pull, Push
 from covey.messaging.events import Disconnected
+from tests.marks import forks_with_threads
 from tests.messaging.helpers import connected, soon
 
 
@@ -48,6 +49,7 @@ def test_a_connected_socket_refuses_use_from_another_loop() -> None:
 
 
 @pytest.mark.integration
+@forks_with_threads
 async def test_a_forked_child_does_not_keep_connections_open() -> None:
     async with connected(Pull(), Push()) as (pull, push):
         child = os.fork()

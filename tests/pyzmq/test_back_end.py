@@ -371,6 +371,8 @@ with zmq.Context() as context, context.socket(zmq.PUSH) as push, context.socket(
 
 def test_a_forked_process_gets_an_error_for_its_parents_socket() -> None:
     program = """
+import warnings
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 context = zmq.Context()
 push, pull = context.socket(zmq.PUSH), context.socket(zmq.PULL)
 port = pull.bind_to_random_port("tcp://127.0.0.1")

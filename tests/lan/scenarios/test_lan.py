@@ -2,7 +2,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -230,11 +229,11 @@ async def test_closing_the_lan_kills_all_that_runs_on_it(lan: LanFactory) -> Non
     network = lan(hosts=1)
     program = await network.hosts[0].start(["sh", "-c", "setsid sleep 1000 & echo $!; exec sleep 1000"])
     orphan = int(await program.readline())
-    watch = os.pidfd_open(orphan)
+    program_file = f"/proc/{orphan}/exe"  # A zombie has none.
+    assert os.access(program_file, os.F_OK)
     await network.aclose()
     assert program.status is not None
-    assert select.select([watch], [], [], 5)[0]
-    os.close(watch)
+    await until(lambda: not os.access(program_file, os.F_OK))
 
 
 def test_the_command_runs_programs_on_hosts() -> None:

@@ -24,6 +24,7 @@ from covey.security.group.receiver import (
 )
 from covey.security.group.sender import EPOCH_LIFETIME, SWITCH_AFTER, GroupSender
 from covey.security.sealed_group import SealedGroup
+from tests.marks import forks_with_threads
 
 MESSAGE = [b"weather", b"sunny"]
 
@@ -392,6 +393,7 @@ def _names(record: bytes) -> bytes:
 
 
 @pytest.mark.integration
+@forks_with_threads
 def test_a_forked_process_uses_its_own_keys() -> None:
     members = make_members("a", "b")
     seal(members["a"])
