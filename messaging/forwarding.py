@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import AbstractContextManager, nullcontext
-from itertools import repeat
+from itertools import islice, repeat
 from struct import Struct
 from typing import Any
 
@@ -16,6 +16,7 @@ from covey.transports.link import Message
 
 from .dealer_router import Router
 from .pipe import Pipe
+from .pubsub import Publisher
 from .reqrep import Rep, Req
 from .sending import AddressedSender, BalancedSender
 from .single_frame import SingleFrameSender
@@ -26,6 +27,8 @@ _MAX_BATCH = 1000
 _PEERS_PER_MESSAGE = 4
 """A batch is written in one piece for each peer, unless the socket has more than this many peers for each message.
 Visiting all of them would then cost more than it saves."""
+_MIN_RUN = 16
+"""A shorter batch bypasses a publisher's run (`fan_out.py`), which would cost an iteration of the event loop."""
 _COUNTER = Struct("=Q")
 
 
@@ -43,6 +46,7 @@ class End:
         self.receives = hasattr(socket, "recv_multipart")
         self.sends = hasattr(socket, "send_multipart")
         self.is_lockstep = isinstance(socket, (Req, Rep))
+        self._is_publisher = isinstance(socket, Publisher)
         self._is_router = isinstance(socket, Router)
         restricts_messages = isinstance(socket, (Req, SingleFrameSender))
         self._takes_lists = isinstance(socket, BalancedSender) and not restricts_messages
@@ -111,6 +115,8 @@ class End:
         try:
             if self._takes_lists and len(messages) > 1 and not self._has_size_limit():
                 return socket._push_many(messages), None
+            if self._is_publisher and len(messages) < _MIN_RUN:
+                return self._publish_singly(messages)
             for message in messages:
                 if not isinstance(message, bytes):
                     socket.send_multipart_nowait(message)
@@ -122,6 +128,15 @@ class End:
         except CoveyError as error:
             return count, error
         return count, None
+
+    def _publish_singly(self, messages: list[Message]) -> tuple[int, CoveyError | None]:
+        socket = self.socket
+        socket._check_open()
+        socket.give_out()
+        for count, message in enumerate(messages):
+            if not socket._distribute(message, may_hold=False):
+                return count, WouldBlock("a subscriber's queue is full")
+        return len(messages), None
 
     def _has_size_limit(self) -> bool:
         """Return whether a peer may refuse a message. Sending a list would not tell which one."""
@@ -174,8 +189,7 @@ class Route:
             CoveyError: a socket is closed, or has rejected a message. That message is dropped and counted.
         """
         if not self._messages:
-            # A receiver in the same event loop must get its turn before a target that drops has filled its queue.
-            limit = min(self.target.socket.sndhwm or _MAX_BATCH, _MAX_BATCH)
+            limit = self._batch_size()
             with self.source.loop:
                 self._entries, messages = self.source.take(limit)
                 self._messages = self.readdress(messages)
@@ -186,6 +200,17 @@ class Route:
             self._copy(self.capture)
         finally:
             self._send(self._messages[: self._copied])
+
+    def _batch_size(self) -> int:
+        target = self.target.socket
+        # A receiver in the same event loop must get its turn before a target that drops has filled its queue.
+        size: int = min(target.sndhwm or _MAX_BATCH, _MAX_BATCH)
+        if self.capture is not None and isinstance(target, BalancedSender):
+            # A message that was copied but not forwarded would be copied again by the next proxy.
+            with self.target.loop:
+                room = sum(pipe.room for pipe in islice(target._writable, size))
+            size = max(1, min(size, room))
+        return size
 
     def readdress(self, messages: list[Message]) -> list[Message]:
         """Return received messages as the target gets them; by default, unchanged."""

@@ -36,7 +36,7 @@ class Proxy:
     Args:
         frontend: the first socket.
         backend: the second socket; may be the same.
-        capture: receives a copy of every message before it is forwarded.
+        capture: receives a copy of every message before it is forwarded; forwarding waits while it has no room.
     """
 
     def __init__(self, frontend: Socket, backend: Socket, capture: Socket | None = None) -> None:

@@ -229,11 +229,16 @@ class Publisher(AddressedSender):
         if not self._distribute(message):
             raise WouldBlock("a subscriber's queue is full")
 
-    def _distribute(self, message: Message) -> bool:
-        """Send to every subscriber of the topic; return False, with nothing sent, if a full queue requires waiting."""
+    def _distribute(self, message: Message, *, may_hold: bool = True) -> bool:
+        """Send to every subscriber of the topic; return False, with nothing sent, if a full queue requires waiting.
+
+        Args:
+            message: the message to send.
+            may_hold: False if no run is open, and the caller flushes the pipes itself.
+        """
         topic: bytes = message if type(message) is bytes else message[0]  # type: ignore[assignment]
         pipes: Sequence[Pipe]
-        if self._has_custom_routing:
+        if self._has_custom_routing or not may_hold:
             pipes = self._recipients(topic)
         else:
             matching = self._table.match(topic)
@@ -250,7 +255,8 @@ class Publisher(AddressedSender):
                 self.offer(pipe, message)
             else:
                 pipe.write(message)
-        self._batcher.queued(len(pipes))
+        if may_hold:
+            self._batcher.queued(len(pipes))
         return True
 
     def _recipients(self, topic: bytes) -> Sequence[Pipe]:

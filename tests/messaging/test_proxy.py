@@ -254,6 +254,44 @@ async def test_no_message_overtakes_its_copy() -> None:
             assert [await soon(sink.recv_multipart()) for _ in range(20)] == numbered(20)
 
 
+async def test_a_restarted_proxy_copies_no_message_twice() -> None:
+    async with (
+        Pull() as front,
+        Push(sndhwm=10) as back,
+        Push() as source,
+        Pull(rcvhwm=3) as sink,
+        Push() as capture,
+        Pull() as seen,
+    ):
+        await join(source, front)
+        await join(sink, back)
+        await join(seen, capture)
+        await source.send_many(numbered(40))
+        async with forwarding(front, back, capture):
+            await idle()
+        async with forwarding(front, back, capture):
+            assert [await soon(sink.recv_multipart()) for _ in range(40)] == numbered(40)
+        assert [await soon(seen.recv_multipart()) for _ in range(40)] == numbered(40)
+
+
+@pytest.mark.parametrize("burst", [1, 15, 16, 300])
+async def test_each_subscriber_gets_its_topics_in_batches_of_any_length(burst) -> None:
+    messages = [[b"a" if number % 7 < 5 else b"b", b"%d" % number] for number in range(600)]
+    async with Pull() as front, Pub() as back, Push() as source, Sub() as some, Sub() as every:
+        await join(source, front)
+        for sink, topic in (some, b"a"), (every, b""):
+            await join(sink, back)
+            sink.subscribe(topic)
+        await soon(back.wait_subscribed(b"a", 2))
+        async with forwarding(front, back):
+            for first in range(0, len(messages), burst):
+                part = messages[first : first + burst]
+                await source.send_many(part)
+                assert [await soon(every.recv_multipart()) for _ in part] == part
+        wanted = [message for message in messages if message[0] == b"a"]
+        assert [await soon(some.recv_multipart()) for _ in wanted] == wanted
+
+
 async def test_a_rejected_message_is_counted_and_a_restart_gets_past_it() -> None:
     async with (
         Pull() as front,

@@ -64,6 +64,8 @@ class LoopGroup:
 def _read(loop: Loop) -> bool:
     """Read the loop's readable sockets, at a fraction of the cost of running it; return False if it has other work."""
     with loop:
+        if loop.batches:  # They must be written before any event is handled.
+            return False
         for key, events in loop._selecting.select_now():
             if events != EVENT_READ or key.fd in loop._own_descriptors:
                 return False
