@@ -11,6 +11,7 @@
     a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
     subscribers to connect           the same, or if distant or solicited      SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
+    Zyre and pyre to confirm         they were sent whispers or shouts       LAST_WHISPERS
     peers to be reconnected          no datagram can carry its goodbye       ATTEMPT
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
     acknowledgements                 it has published with `wait=True`       while they make progress
@@ -134,9 +135,42 @@ class Shutdown:
                 started_at = self._loop.time()
                 await topics.drain()
                 self._deadline += self._loop.time() - started_at
+            await self._wait_for_plain_peers(connections, self._deadline - farewell())
         finally:
             connections.core.say_goodbye()
             connections.process_actions()
+
+    async def _wait_for_plain_peers(self, connections: Connections, deadline: float) -> None:
+        """Wait until Zyre and pyre nodes have read their messages, which they discard once they hear the goodbye.
+
+        Args:
+            deadline: the limit for a cancelled program.
+        """
+        table = connections.table
+        has_read = {
+            uuid: connections.core.ping(uuid)
+            for uuid, record in table.peers.items()
+            if not record.speaks_covey and record.session.unconfirmed
+        }
+        if not has_read:
+            return
+        connections.process_actions()
+
+        def unconfirmed() -> list[UUID]:
+            return [uuid for uuid in has_read if uuid in table.peers and not has_read[uuid]()]
+
+        def is_expected(uuid: UUID) -> bool:
+            return table.is_alive(uuid) and table.peers[uuid].connection.state is ConnectionState.UP
+
+        started_at = self._loop.time()
+        if not self._is_cancelled:
+            deadline = started_at + timeouts.LAST_WHISPERS.at(_slowest(connections, has_read))
+        while self._loop.time() < deadline and any(map(is_expected, unconfirmed())):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_INTERVAL)
+        if not self._is_cancelled:
+            self._deadline += self._loop.time() - started_at
+        if names := [repr(table.peers[uuid].name) for uuid in unconfirmed()]:
+            _log.warning("peers did not confirm the last whispers and shouts in time: %s", ", ".join(names))
 
     def _expects_peers(self, discovery: Completeness) -> bool:
         # The time that a lone node has already listened for neighbours counts.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
@@ -123,3 +124,32 @@ async def test_pyre_hears_nothing_of_services(
     await ours.ask("whisper", uuid=theirs.uuid, frames=["first word"])
     assert (await theirs.wait_event("WHISPER"))["rest"] == ["first word"]
     assert "X-COVEY-SERVICES" not in await theirs.peer_headers(ours.uuid)
+
+
+LEAVES_AT_ONCE = """
+import asyncio, sys, covey
+
+async def main():
+    async with covey.Node("script", discover=["beacon"]) as node:
+        await node.wait_for_peers(1)
+        for number in range(200):
+            if sys.argv[1] == "SHOUT":
+                await node.shout("room", b"%d" % number)
+            else:
+                await node.whisper("theirs", b"%d" % number)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize(("kind", "last"), [("SHOUT", ["room", "199"]), ("WHISPER", ["199"])])
+async def test_the_last_messages_of_a_node_arrive_before_its_goodbye(
+    pyre: PyreFactory, lan: LanFactory, kind: str, last: list[str]
+) -> None:
+    hosts = lan(hosts=2).hosts
+    theirs = await pyre("theirs", hosts[0])
+    await theirs.join("room")
+    await theirs.start()
+    await hosts[1].start([sys.executable, "-c", LEAVES_AT_ONCE, kind])
+    await theirs.wait_event(kind, rest=last)
+    await theirs.wait_event("EXIT", name="script")
