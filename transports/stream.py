@@ -30,6 +30,7 @@ from covey.system.sockets import acknowledge_now, reset_on_close, unacknowledged
 from covey.unexpected import note
 
 from .authentication import Spawner, authenticate_peer, without_port
+from .backlog import BacklogWatch
 from .link import LinkOwner, LinkSettings
 from .memory import receive_buffer
 from .stream_closing import MAX_CLOSING_READS, discard_unread, wait_acknowledged
@@ -64,6 +65,7 @@ class StreamLink(StreamSender):
     """
 
     __slots__ = (
+        "_backlog",
         "_due",
         "_handshake_reads",
         "_has_large",
@@ -91,6 +93,9 @@ class StreamLink(StreamSender):
         self._has_large = False  # whether the last read contained large messages
         self._timer: asyncio.TimerHandle | None = None
         self._due: float | None = None
+        config = settings.connection
+        awaits_pongs = config.heartbeat_interval and config.heartbeat_timeout
+        self._backlog = BacklogWatch(sock, config.heartbeat_timeout) if awaits_pongs else None
         self.received = 0
 
     @closes_soon_on_error
@@ -310,10 +315,19 @@ class StreamLink(StreamSender):
         self._timer = None
         if self._closed:
             return
-        if self._paused:
-            self._core.reset_idle_timer(self._loop.time())
-        self._core.handle_timeout(self._loop.time())
-        self._write_control()
+        now = self._loop.time()
+        backlog = self._backlog
+        is_behind = backlog is not None and backlog.excuses_silence(
+            self.sent, now, is_full=bool(self._unsent)
+        )
+        if self._paused or is_behind:
+            self._core.reset_idle_timer(now)
+        self._core.handle_timeout(now)
+        # The limit of `_write_control` is for replies. A long backlog may hold any number of our own PINGs.
+        if commands := self._core.data_to_send():
+            self._write(commands)
+        if backlog is not None:
+            backlog.mark(self.sent, sum(map(len, self._unsent)), now)
         self._arm_timer()
 
     def _fail(self, error: BaseException) -> None:
@@ -334,12 +348,18 @@ class StreamLink(StreamSender):
         self._lost(error)
 
     def _on_write_error(self, error: OSError) -> None:
-        """Read what the peer sent before writing failed, then close."""
+        """Read what the peer sent before writing failed, then close.
+
+        If only a command failed, such as the PONG for a PING in a backlog, a full owner may read the rest later.
+        """
         for _ in range(MAX_CLOSING_READS):
             if self._closed or self._paused:
                 break
             self.read()
-        self._lost(error)
+        if self._paused and not self._batch and self._ready and not self._closed:
+            self._discard_commands()
+        else:
+            self._lost(error)
 
     def _lost(self, error: Exception | None) -> None:
         if self._closed:

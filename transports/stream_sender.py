@@ -299,6 +299,13 @@ class StreamSender:
             if self._control > _CONTROL_BACKLOG:
                 self._fail(ProtocolError("the peer sends commands but does not read the replies"))
 
+    def _discard_commands(self) -> None:
+        """Forget the commands that a closed peer has refused. The next message fails too, and ends the connection."""
+        self._unsent.clear()
+        self._control = 0
+        self._watcher.remove_writer(self._sock.fileno())
+        self._notify_drained()
+
     def _write(self, buffers: Buffers) -> None:
         if self._unsent:
             self._unsent.extend(bytes(buffer) if type(buffer) is memoryview else buffer for buffer in buffers)
