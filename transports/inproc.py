@@ -1,7 +1,8 @@
 """`inproc://`: connects sockets in the same event loop without framing, copying or system calls.
 
 The receiver gets the same object that was sent. A socket may connect before the other one binds, and reconnects when
-the name is bound again. Names belong to an event loop: each loop has its own namespace.
+the name is bound again. Names belong to an event loop: each loop has its own namespace. A socket that
+waits for a name of another loop causes a warning.
 """
 
 from __future__ import annotations
@@ -14,13 +15,17 @@ from weakref import WeakKeyDictionary
 
 from covey.endpoint import split_endpoint
 from covey.errors import CoveyError, EndpointError, HandshakeFailed, ResourceError
+from covey.logs import get_logger
 
 from .link import LinkOwner, LinkSettings, Message, message_size
 from .transport import StreamOptions
 from .zmtp.events import PeerProperties
 
+_log = get_logger(__name__)
 _NAME_MAX = 256
 _RECONNECT_DELAY = 0.1  # seconds, libzmq's RECONNECT_IVL
+_WARNING_DELAY = 0.5
+"""Seconds in which a socket's own loop may still bind the name; each thread may use the same one for itself."""
 
 
 class _Names:
@@ -50,6 +55,35 @@ def loop_of(endpoint: str) -> asyncio.AbstractEventLoop | None:
     return next((loop for loop in others if loop.is_running()), None)
 
 
+def _stranded_dialers(endpoint: str) -> list[InprocDialer]:
+    """Return the dialers that wait for an endpoint of another event loop, and are not reported yet."""
+    with _lock:
+        namespaces = [names for loop, names in _names.items() if not loop.is_closed()]
+    if not any(endpoint in names.bound for names in namespaces):
+        return []
+    return [
+        dialer for names in namespaces for dialer in [*names.waiting.get(endpoint, ())] if dialer.may_warn
+    ]
+
+
+def _watch_for_stranded(endpoint: str) -> None:
+    """Warn soon of stranded dialers. The loop of the socket that comes second does so, as the other may be blocked."""
+    if dialers := _stranded_dialers(endpoint):
+        asyncio.get_running_loop().call_later(_WARNING_DELAY, _warn_if_stranded, endpoint, dialers)
+
+
+def _warn_if_stranded(endpoint: str, suspects: list[InprocDialer]) -> None:
+    dialers = [dialer for dialer in _stranded_dialers(endpoint) if dialer in suspects]
+    for dialer in dialers:
+        dialer.may_warn = False
+    if dialers:
+        _log.warning(
+            "%s is bound in another event loop, and inproc:// connects only sockets of the same one; "
+            "use ipc:// between event loops",
+            endpoint,
+        )
+
+
 class InprocTransport:
     """Implements `LinkTransport` for `inproc://`."""
 
@@ -75,6 +109,7 @@ class InprocTransport:
         names.bound[endpoint] = binding
         for dialer in list(names.waiting.pop(endpoint, ())):
             dialer.join(binding)
+        _watch_for_stranded(endpoint)
         return binding
 
     def dialer(
@@ -112,6 +147,8 @@ class InprocDialer:
         self._stopped = False
         self._connected_to: InprocBinding | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self.may_warn = True
+        """Whether it has neither been connected nor caused the warning about another event loop."""
 
     def start(self) -> None:
         """Connect, or wait for the name to be bound."""
@@ -122,10 +159,12 @@ class InprocDialer:
             self.join(binding)
         else:
             self._names.waiting.setdefault(self.endpoint, {})[self] = None
+            _watch_for_stranded(self.endpoint)
 
     def join(self, binding: InprocBinding) -> None:
         """Create the two links, if the two socket types are compatible."""
         self._connected_to = binding
+        self.may_warn = False
         mine = self._settings.connection
         theirs = binding.settings.connection
         local = InprocLink(self._owner, takes_subscriptions=mine.takes_subscriptions)
@@ -163,6 +202,7 @@ class InprocDialer:
             self._timer.cancel()
         waiting = self._names.waiting.get(self.endpoint)
         if waiting is not None:
+            _warn_if_stranded(self.endpoint, [self])  # It may give up before the delay has passed.
             waiting.pop(self, None)
             if not waiting:
                 del self._names.waiting[self.endpoint]

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import pytest
 
 from covey.errors import EndpointError, ResourceError
 from covey.messaging import Dealer, Pair, Pub, Pull, Push, Rep, Req, Router, Sub, XPub
 from covey.messaging.events import HandshakeFailure, HandshakeSucceeded
+from covey.messaging.socket import Socket
 from tests.messaging.helpers import connected, soon
+from tests.waiting import until
 
 
 async def test_the_same_object_arrives() -> None:
@@ -135,3 +140,51 @@ async def test_a_refused_socket_reconnects_after_a_delay() -> None:
         await two.close()
         await third.send(b"now")
         assert await soon(one.recv()) == b"now"
+
+
+@asynccontextmanager
+async def in_another_loop(kind: type[Socket], method: str, endpoint: str) -> AsyncIterator[None]:
+    """Keep a socket bound or connected in the event loop of another thread."""
+    is_open = threading.Event()
+    is_finished = threading.Event()
+
+    async def keep_open() -> None:
+        async with kind() as socket:
+            await getattr(socket, method)(endpoint)
+            is_open.set()
+            await asyncio.to_thread(is_finished.wait)
+
+    thread = asyncio.create_task(asyncio.to_thread(asyncio.run, keep_open()))
+    try:
+        await until(is_open.is_set)
+        yield
+    finally:
+        is_finished.set()
+        await thread
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("first", "second"), [("bind", "connect"), ("connect", "bind")])
+async def test_a_name_of_another_event_loop_causes_one_warning(caplog, first: str, second: str) -> None:
+    async with in_another_loop(Pair, first, "inproc://apart"), Pair() as pair:
+        await getattr(pair, second)("inproc://apart")
+        await until(lambda: caplog.messages)
+    (warning,) = caplog.messages
+    assert "inproc://apart is bound in another event loop" in warning
+    assert "ipc://" in warning
+
+
+async def test_a_socket_that_gives_up_at_once_warns_too(caplog) -> None:
+    async with in_another_loop(Pull, "bind", "inproc://apart"), Push() as push:
+        await push.connect("inproc://apart")
+    assert len(caplog.messages) == 1
+
+
+@pytest.mark.integration
+async def test_each_event_loop_may_use_the_same_name_without_a_warning(caplog) -> None:
+    async with in_another_loop(Pull, "bind", "inproc://own"), Push() as push:
+        async with Pull() as pull:
+            await push.connect("inproc://own")
+            await pull.bind("inproc://own")
+        await asyncio.sleep(0.6)
+    assert caplog.messages == []
