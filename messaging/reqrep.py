@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
+from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import MultipartMessage, ProtocolError, StateError
@@ -110,6 +111,12 @@ class Req(Probing, BalancedSender, _Lockstep):
         self._pending_peer: Pipe | None = None
         self._waiting = False
         self._number = random.getrandbits(32)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Close the socket. After an exception, drop an unsent request, because nobody would read its reply."""
+        await self.close(None if kind is None else 0)
 
     def exchange_send(self, data: bytes) -> bool:
         """Send a request directly to the only peer; return False if the caller must use `send_nowait`."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from typing import Any
 
 import pytest
 
 from covey.errors import MessageTooLarge, MultipartMessage, StateError, WouldBlock
 from covey.messaging import Dealer, Rep, Req, Router
+from tests.blocking.both import on_asyncio, on_blocking
 from tests.messaging.helpers import connected, soon
 
 
@@ -193,3 +195,28 @@ async def test_a_request_that_is_too_large_leaves_the_earlier_one_outstanding():
             await req.send(bytes(1001))
         await rep.send(await soon(rep.recv()))
         assert await soon(req.recv()) == b"first"
+
+
+async def _give_up_on_a_request(covey: Any, endpoint: str, error: type[BaseException]) -> None:
+    with pytest.raises(error):  # noqa: PT012
+        async with covey.Req() as client:
+            await client.connect(endpoint)
+            await client.send(b"anyone?")
+            raise error
+    assert client.statistics().dropped == 1
+
+
+@pytest.mark.parametrize("error", [TimeoutError, asyncio.CancelledError])
+@pytest.mark.parametrize("run", [on_asyncio, on_blocking])
+def test_a_block_that_fails_does_not_wait_to_send_its_request(run, error) -> None:
+    with socket.socket() as absent:
+        absent.bind(("127.0.0.1", 0))
+        run(_give_up_on_a_request, f"tcp://127.0.0.1:{absent.getsockname()[1]}", error)
+
+
+async def test_a_block_that_ends_in_order_still_sends_its_request() -> None:
+    async with Rep() as server:
+        async with Req() as client:
+            await client.connect(await server.bind("tcp://127.0.0.1:*"))
+            await client.send(b"last")
+        assert await soon(server.recv()) == b"last"
