@@ -104,7 +104,9 @@ class SocketOptions(OptionHolder):
     heartbeat_ivl = Option(0, "How often a PING is sent; 0 for never.", unit="ms", number=75, low=0)
     heartbeat_timeout = Option(
         -1,
-        "Timeout for any traffic after a PING; -1 for heartbeat_ivl, 0 for never.",
+        "Timeout for any traffic after a PING; -1 for heartbeat_ivl, 0 for never. It does not run while messages wait "
+        "for a peer whose machine still answers, so behind a backlog a dead peer takes longer to notice, and a "
+        "suspended one stays connected.",
         unit="ms",
         number=77,
         low=-1,
@@ -164,7 +166,7 @@ class SocketOptions(OptionHolder):
     multicast_maxtpdu = Option(1500, "Largest multicast packet.", unit="bytes", number=84, low=68)
     rate = Option(
         100,
-        "PGM rate limit; -1 to adapt to the receivers (only covey's report their speed).",
+        "PGM rate limit; -1 to let the slowest receiver set the pace (only covey's report their speed).",
         unit="kbit/s",
         number=8,
         low=-1,
@@ -254,7 +256,16 @@ class SocketOptions(OptionHolder):
             parity_group=self.parity_group,
             parity_packets=self.parity_packets,
             join_history=self.join_history,
+            is_lossless=self._is_lossless,
         )
+
+    def _is_lossless(self) -> bool:
+        """Return whether a publisher drops nothing, because its queues make it wait or have no limit."""
+        given = self.option_values
+        if given.get("conflate"):
+            return False
+        has_limit = self.sndhwm or given.get("sndhwm_bytes")
+        return bool(given.get("xpub_nodrop")) or not has_limit
 
     @property
     def send_limit(self) -> int:

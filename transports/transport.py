@@ -47,6 +47,8 @@ class StreamOptions(Value):
     parity_packets: int = 0
     """Parity packets sent after every full group without a request."""
     join_history: bool = False
+    is_lossless: Callable[[], bool] | None = None
+    """Returns whether the sender currently keeps every message, instead of dropping some when its queue is full."""
 
 
 class ListeningSocket(Value):

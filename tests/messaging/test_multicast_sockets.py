@@ -146,3 +146,11 @@ async def test_without_privilege_pgm_names_the_missing_capability(monkeypatch: p
             with pytest.raises(ResourceError, match=r"CAP_NET_RAW.*epgm://"):
                 await pub.connect("pgm://lo;239.192.1.1:5555")
         assert pub.connected_count() == 0
+
+
+async def test_a_message_after_a_pause_leaves_before_the_event_loop_runs(endpoint: str) -> None:
+    async with Pub(rate=50_000, linger=0) as pub:
+        await pub.connect(endpoint)
+        pub.send_nowait(b"frame")
+        (link,) = pub.statistics().connections
+        assert link.multicast.packets == 1

@@ -56,10 +56,6 @@ def refused_by(sock: socket.socket) -> list[str]:
 _HIGH_WATER: Final = 1024 * 1024
 """Maximum number of bytes queued in the core. The rest stays in the owner's queue."""
 _LOW_WATER: Final = 256 * 1024
-_FLUSH_BYTES: Final = 16 * 1024
-"""With this many bytes queued, the core can fill datagrams, so it sends without waiting for the next iteration."""
-_FLUSH_MESSAGES: Final = 256
-"""This many queued messages also trigger an immediate send; otherwise the owner's queue would fill up first."""
 _BATCH: Final = 1024
 """Number of messages dequeued from the owner at a time."""
 _MAX_CALLS_PER_ITERATION: Final = 16
@@ -145,7 +141,7 @@ class PgmSenderLink(BaseGroupLink):
         return self._core.waiting_messages
 
     def transmit(self, outbox: deque[Message]) -> None:
-        """Dequeue messages while the network keeps up. A datagram is delayed by at most one event loop iteration.
+        """Dequeue and send messages while the network keeps up.
 
         Each call is bounded, so that receiver feedback can be read in between.
         """
@@ -163,8 +159,7 @@ class PgmSenderLink(BaseGroupLink):
                 take = outbox.popleft
                 core.put([take() for _ in range(batch_size)])
             taken += core.waiting - before
-            if core.waiting >= _FLUSH_BYTES or core.waiting_messages >= _FLUSH_MESSAGES:
-                self._pump()
+            self._pump()
         if outbox or core.waiting_messages:
             # Only while messages are in flight; otherwise the owner and the link would wake each other forever.
             self._owner_waits = True
@@ -261,6 +256,7 @@ class PgmSenderLink(BaseGroupLink):
         core = self._core
         group = self._group
         now = self._loop.time()
+        core.waits_for_receivers = self._must_wait_for_receivers()
         for _ in range(_MAX_CALLS_PER_ITERATION):
             out = core.next_datagrams(now)
             if out is None:
@@ -274,6 +270,15 @@ class PgmSenderLink(BaseGroupLink):
         if core.is_done and self._done is not None and not self._done.done():
             self._done.set_result(None)
         self._notify_owner()
+
+    def _must_wait_for_receivers(self) -> bool:
+        """Return whether the slowest receiver sets the pace.
+
+        All receivers share the owner's queue. If that drops messages, waiting for one would cost the others theirs.
+        """
+        options = self._options
+        has_fixed_rate = options.rate > 0
+        return not has_fixed_rate or options.is_lossless is None or options.is_lossless()
 
     def _notify_owner(self) -> None:
         """Notify the owner when there is room for more messages, or when none remain in flight."""

@@ -88,12 +88,7 @@ class FlowControl:
             share = (now - self._silent_at) / self._silence
             return self._silent_from + _SILENT_BURST + int(self._span * share) if share < 1 else None
         if self._limit is None:
-            span = self._span
-            last_allowed = min(
-                min(reporter.lead + reporter.window, reporter.expected + span)
-                for reporter in self._reporters.values()
-            )
-            self._limit = last_allowed + 1
+            self._limit = min(map(self._last_allowed, self._reporters.values())) + 1
         return self._limit
 
     def give_up(self, sequence: int, blocked_since: float, now: float) -> float:
@@ -110,7 +105,7 @@ class FlowControl:
         again = now + interval
         overdue: list[str] = []
         for receiver, reporter in self._reporters.items():
-            if min(reporter.lead + reporter.window, reporter.expected + self._span) >= sequence:
+            if self._last_allowed(reporter) >= sequence:
                 continue
             timeout = self._timeout if reporter.has_progressed else self._unproven_timeout
             deadline = max(reporter.progressed_at, blocked_since) + timeout
@@ -125,6 +120,21 @@ class FlowControl:
         if overdue:
             self._drop(overdue, sequence, now)
         return again
+
+    def forget_lagging(self, sequence: int, now: float) -> None:
+        """Drop the reporters that lag behind a sender that does not wait, as those that have died would accumulate."""
+        limit = self.limit(now)
+        if limit is None or limit > sequence:
+            return
+        self._limit = None
+        self._reporters = {
+            receiver: reporter
+            for receiver, reporter in self._reporters.items()
+            if self._last_allowed(reporter) >= sequence
+        }
+
+    def _last_allowed(self, reporter: _ReceiverProgress) -> int:
+        return min(reporter.lead + reporter.window, reporter.expected + self._span)
 
     def pop_suspects(self) -> list[str]:
         """Return receivers that block the sender and may no longer exist; each is returned once."""

@@ -76,6 +76,8 @@ class Sender:
         self._heartbeat = SpmSchedule(_HEARTBEAT_MIN, _HEARTBEAT_MAX, _AMBIENT, now)
         self._repairer = Repairer(session, settings, self._window)
         self._flow = self._make_flow(first, now)
+        self.waits_for_receivers = True
+        """Whether flow control applies. Reports are requested either way, since that also marks a sender as covey's."""
         self._blocked_since: float | None = None
         self._give_up_at = 0.0
         self._control: deque[bytes] = deque()
@@ -285,7 +287,8 @@ class Sender:
         """Return how many data packets may be built now."""
         if not self._packer.byte_count or self._rate.available(now) <= 0:
             return 0
-        limit = self._flow.limit(now) if self._flow is not None else None
+        flow = self._flow if self.waits_for_receivers else None
+        limit = flow.limit(now) if flow is not None else None
         segments = self._settings.segments
         if limit is None:
             self._blocked_since = None
@@ -317,6 +320,8 @@ class Sender:
     def handle_timer(self, now: float) -> None:
         """Run the timers that are due at `now`; call `next_datagrams` afterwards."""
         self._window.expire(now)
+        if self._flow is not None and not self.waits_for_receivers:
+            self._flow.forget_lagging(self._window.lead, now)
         if self._blocked_since is not None and self._flow is not None and now >= self._give_up_at:
             self._give_up_at = self._flow.give_up(self._window.lead + 1, self._blocked_since, now)
         if self._done_at is not None and now >= self._done_at:

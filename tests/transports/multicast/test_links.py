@@ -70,7 +70,7 @@ async def test_an_idle_link_schedules_no_work(endpoint: str) -> None:
     for _ in range(100):
         await asyncio.sleep(0)
     assert sender.in_flight == 0
-    assert owner.drained == 1
+    assert owner.drained == 0
     sender.close()
 
 
@@ -94,12 +94,11 @@ async def test_messages_arrive_in_order(endpoint: str) -> None:
     receiver.close()
 
 
-async def test_small_messages_of_one_loop_iteration_share_a_packet(endpoint: str) -> None:
+async def test_small_messages_of_one_batch_share_a_packet(endpoint: str) -> None:
     owner, listener = Owner(), Owner()
     receiver = open_receiver(endpoint, StreamOptions(rate=-1), listener)
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
-    for number in range(20):
-        sender.transmit(deque([b"%d" % number]))
+    sender.transmit(deque(b"%d" % number for number in range(20)))
     await listener.until(lambda: len(listener.inbox) == 20)
     assert sender.statistics().packets == 1
     sender.close()

@@ -1,0 +1,81 @@
+"""Whether an `epgm://` publisher waits for a slow subscriber."""
+
+import asyncio
+
+import pytest
+
+import covey
+from covey.messaging.events import Lost
+from tests.simulation import simulated
+
+ENDPOINT = "epgm://239.192.1.1:5555"
+COUNT = 3000
+RATE = 50_000
+
+
+class Subscriber:
+    """Takes `work` seconds for each message."""
+
+    def __init__(self, host, kind, work):
+        self.count = 0
+        self.losses = []
+        host.process().run(self._read(kind, work))
+
+    async def _read(self, kind, work):
+        async with kind(rcvhwm=50, rcvbuf=200_000) as socket:
+            socket.report_to(lambda event: isinstance(event, Lost) and self.losses.append(event))
+            socket.join("") if kind is covey.Dish else socket.subscribe(b"")
+            await socket.connect(ENDPOINT)
+            async for _ in socket:
+                self.count += 1
+                await asyncio.sleep(work)
+
+
+async def play(world, options, *, later=None, kinds=(covey.Pub, covey.Sub)):
+    """Send 1000 messages a second to a fast subscriber, and to one that takes 200."""
+    lan = world.link()
+    fast = Subscriber(world.host("fast", lan), kinds[1], 0)
+    slow = Subscriber(world.host("slow", lan), kinds[1], 0.005)
+
+    async def publish():
+        async with kinds[0](**{"rate": RATE, "recovery_ivl": 500, "sndhwm": 100, **options}) as publisher:
+            await publisher.connect(ENDPOINT)
+            for name, value in (later or {}).items():
+                setattr(publisher, name, value)
+            await asyncio.sleep(1)
+            for _ in range(COUNT // 10):
+                for _ in range(10):
+                    await publisher.send(bytes(1000))
+                await asyncio.sleep(0.01)
+            await asyncio.sleep(20)
+            return publisher.statistics().dropped
+
+    dropped = await world.host("publisher", lan).process().run(publish())
+    return fast, slow, dropped
+
+
+@pytest.mark.parametrize("kinds", [(covey.Pub, covey.Sub), (covey.Radio, covey.Dish)], ids=["pub", "radio"])
+@simulated
+async def test_a_slow_subscriber_costs_the_others_nothing_at_a_fixed_rate(world, kinds):
+    fast, slow, dropped = await play(world, {}, kinds=kinds)
+    assert (fast.count, fast.losses, dropped) == (COUNT, [], 0)
+    assert slow.count < COUNT
+    assert slow.losses
+
+
+@pytest.mark.parametrize("lossless", [{"xpub_nodrop": True}, {"sndhwm": 0}], ids=["nodrop", "no-mark"])
+@pytest.mark.parametrize("is_set_later", [False, True])
+@simulated
+async def test_a_publisher_that_drops_nothing_waits_for_the_slowest(world, lossless, is_set_later):
+    if is_set_later:
+        fast, slow, dropped = await play(world, {}, later=lossless)
+    else:
+        fast, slow, dropped = await play(world, lossless)
+    assert (fast.count, slow.count, dropped) == (COUNT, COUNT, 0)
+
+
+@simulated
+async def test_without_a_rate_the_slowest_sets_the_pace_for_all(world):
+    fast, slow, dropped = await play(world, {"rate": -1, "recovery_ivl": 10_000})
+    assert dropped > 0
+    assert fast.count == slow.count == COUNT - dropped
