@@ -174,3 +174,4 @@ class XSub(_Subscriber):
         else:
             for pipe in self._pipes:
                 self.offer(pipe, message)
+            self._batcher.queued(len(self._pipes))
