@@ -15,7 +15,10 @@ class Conflating(Socket):
     """A socket whose queues can keep only the newest message."""
 
     conflate = Option(
-        False, "Keep only the newest message in each queue; high-water marks are ignored.", number=54
+        False,
+        "Keep only the newest message in each queue; high-water marks are ignored. Large messages grow stale in the "
+        "kernel while the event loop is blocked, so compute with asyncio.to_thread().",
+        number=54,
     )
 
     def conflates(self) -> bool:
