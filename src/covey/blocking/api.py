@@ -338,6 +338,7 @@ def _name_in(arguments: list[Any], options: dict[str, Any]) -> str | None:
 def _unwrap(value: Any) -> Any:
     """Return an argument in the form that the asynchronous API expects."""
     if isinstance(value, Blocking):
+        value._settle()
         return value._inner
     if type(value) in LAZY_ITERATORS:
         return list(value)

@@ -34,6 +34,8 @@ _MAX_BYTES: Final = 4 << 20
 """Maximum total size of the larger messages in a batch."""
 _MIN_BURST_LENGTH: Final = 1000
 """Burst length from which messages are batched. Only then are further sends likely to write the batch."""
+_MIN_ASYNC_BURST_LENGTH: Final = 32
+"""The same for `zmq.asyncio`, whose event loop writes the batch as soon as the program waits for anything."""
 _MAX_BURST_LENGTH: Final = 8 * _MIN_BURST_LENGTH
 """The count stops here. Each gap halves it, so a burst survives a few gaps that the scheduler causes."""
 _WAIT_PER_MESSAGE: Final = 0.0005
@@ -67,11 +69,12 @@ class Batch(list[Any]):
     """
 
     __slots__ = (
+        "_asks_outlet",
         "_burst_length",
+        "_checked_length",
         "_free_bytes",
         "_has_large",
         "_has_timer",
-        "_is_checked",
         "_last_sent",
         "_loop",
         "_max_size",
@@ -85,8 +88,9 @@ class Batch(list[Any]):
     def __init__(self, loop: Loop, outlet: Outlet) -> None:
         self._loop = loop
         self._outlet = outlet
-        self._is_checked = not outlet.takes_any_frames
+        self._asks_outlet = not outlet.takes_any_frames
         self._burst_length = 0
+        self._checked_length = 0
         self._last_sent = 0.0
         self._free_bytes = 0
         self._max_size = 0
@@ -111,7 +115,7 @@ class Batch(list[Any]):
             size += len(frame)
         if size > self._max_size:
             return False
-        if self._is_checked and not self._outlet.accepts(frames, size, ahead):
+        if self._asks_outlet and not self._outlet.accepts(frames, size, ahead):
             return False
         if size >= SMALL:
             if size >= self._free_bytes:
@@ -123,7 +127,7 @@ class Batch(list[Any]):
             self.send()
         return True
 
-    def continues_burst(self, now: float) -> bool:
+    def continues_burst(self, now: float, *, is_async: bool) -> bool:
         """Count a message that has not joined the batch, and return whether it should open the next one."""
         if self.limit:
             return True
@@ -140,7 +144,7 @@ class Batch(list[Any]):
             self._burst_length = max(0, self._burst_length - int(waited / _WAIT_PER_MESSAGE))
             return False  # This may be the only answer to a single request.
         self._burst_length += 1
-        return self._burst_length > self.min_burst_length
+        return self._burst_length > (_MIN_ASYNC_BURST_LENGTH if is_async else self.min_burst_length)
 
     def note_sent(self) -> None:
         """Record that a message was sent. The time that this took is no gap in a burst."""
@@ -222,12 +226,19 @@ class Batch(list[Any]):
             loop.tick = TICK
 
 
-def send_own_batches() -> None:
-    """Write the batches that this thread has opened. It is about to wait, perhaps for the answers to them."""
+def send_own_batches(*, will_wait: bool = True) -> None:
+    """Write the batches that this thread has opened, because it may be waiting for the answers to them.
+
+    Args:
+        will_wait: False if it only checks for messages. That counts only if it has sent nothing since the last check.
+    """
     thread = _get_ident()
     for batch in open_batches.copy().values():
-        if batch._thread == thread:
+        if batch._thread != thread:
+            continue
+        if will_wait or len(batch) == batch._checked_length:
             batch.send()
+        batch._checked_length = len(batch)
 
 
 def note_wait(began: float) -> None:

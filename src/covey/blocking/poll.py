@@ -8,10 +8,10 @@ from math import inf
 from time import monotonic
 from typing import Any, Final
 
-from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
+from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI
 
 from .batch import note_wait, open_batches, send_own_batches
-from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
+from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket, new_poller
 
 HAS_ERROR = 4
 HAS_URGENT = 8
@@ -43,7 +43,9 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
     if found:
         return found
     if open_batches:
-        send_own_batches()
+        send_own_batches(will_wait=timeout != 0)
+    if timeout == 0:
+        return []
     began = monotonic()
     until = inf if timeout is None else began + timeout
     while not found and monotonic() < until:
@@ -55,7 +57,7 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
 
 def _ready_now(items: Sequence[tuple[Item, int]]) -> list[tuple[Item, int]]:
     """Return the items that are ready. Only sockets that may have news run their loops."""
-    poller = _poller_class()()
+    poller = new_poller()
     for item, wanted in items:
         if isinstance(item, int):
             poller.register(item, _mask(wanted))
@@ -70,7 +72,7 @@ def _ready_now(items: Sequence[tuple[Item, int]]) -> list[tuple[Item, int]]:
             ready = CAN_RECEIVE
         else:
             has_work = item.loop.descriptor in events or item.loop.due <= monotonic()
-            ready = (item.poll_events() if has_work else item.state) & wanted
+            ready = (item.poll_events(has_work=True) if has_work else item.state) & wanted
             item.check()
         if ready:
             found.append((item, ready))
@@ -79,7 +81,7 @@ def _ready_now(items: Sequence[tuple[Item, int]]) -> list[tuple[Item, int]]:
 
 def _wait_for_news(items: Sequence[tuple[Item, int]], until: float) -> None:
     """Wait until a descriptor is ready, or a socket's loop has work."""
-    poller = _poller_class()()
+    poller = new_poller()
     sockets = []
     for item, wanted in items:
         if isinstance(item, int):
@@ -100,11 +102,6 @@ def _wait_for_news(items: Sequence[tuple[Item, int]], until: float) -> None:
     finally:
         for socket, _ in sockets:
             socket.loop.end_poll()
-
-
-@cache
-def _poller_class() -> Any:
-    return native("select", "poll")
 
 
 @cache

@@ -8,6 +8,7 @@ import selectors
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import cache
 from sys import is_finalizing
 from time import monotonic
 from typing import Any, Generic, TypeVar, cast
@@ -35,6 +36,16 @@ CAN_SEND = 2
 _LOOP_INTERVAL = 0.001
 """Seconds between runs of the event loop during a burst. The sending thread never waits then, so nothing else would
 handle new peers and heartbeats."""
+
+
+def new_poller() -> Any:
+    """Return a `select.poll` object that gevent has not patched."""
+    return _poller_class()()
+
+
+@cache
+def _poller_class() -> Any:
+    return native("select", "poll")
 
 
 class BlockingSocket(Generic[S]):
@@ -74,8 +85,21 @@ class BlockingSocket(Generic[S]):
 
     # -- sending ------------------------------------------------------------------------------------------
 
-    def send(self, frames: Sequence[bytes], timeout: float | None = None) -> None:
+    def send(
+        self,
+        frames: Sequence[bytes],
+        timeout: float | None = None,
+        *,
+        polls: bool = False,
+        is_async: bool = False,
+    ) -> None:
         """Send a message.
+
+        Args:
+            frames: the message, with the routing id or group first if the socket type has one.
+            timeout: how long to wait for room.
+            polls: whether what has arrived is handled first, unless the message joins an open batch.
+            is_async: whether the caller has an event loop, which calls `send_batches` in its next iteration.
 
         Raises:
             WouldBlock: there was no room within `timeout` seconds.
@@ -86,19 +110,21 @@ class BlockingSocket(Generic[S]):
         if self.batch.limit and self.batch.add(frames):
             return
         try:
-            self._send_now(frames)
+            self._send_now(frames, polls=polls, is_async=is_async)
         except WouldBlock:
             if timeout == 0:
                 raise
             self._send_later(frames, timeout)
         self.batch.note_sent()
 
-    def _send_now(self, frames: Sequence[bytes]) -> None:
+    def _send_now(self, frames: Sequence[bytes], *, polls: bool, is_async: bool) -> None:
         """Send a message after those of the batch. In a long burst, it begins the next batch instead."""
         batch = self.batch
         loop = self.loop
         now = monotonic()
-        is_burst = not self.is_lockstep and batch.continues_burst(now)
+        is_burst = not self.is_lockstep and batch.continues_burst(now, is_async=is_async)
+        if polls:
+            self.poll_events()
         with loop:
             loop.waits += 1
             if is_burst:
@@ -142,12 +168,12 @@ class BlockingSocket(Generic[S]):
             self._loop_ran_at = now
             self.loop.run_pending()
 
-    def send_batches(self) -> None:
+    def send_batches(self, *, will_wait: bool = True) -> None:
         """Write this socket's batch, and those that this thread has opened for other sockets."""
         if self.batch:
             self.batch.send()
         if open_batches:
-            send_own_batches()
+            send_own_batches(will_wait=will_wait)
 
     # -- receiving ----------------------------------------------------------------------------------------
 
@@ -318,17 +344,26 @@ class BlockingSocket(Generic[S]):
             state |= CAN_SEND
         return state
 
-    def poll_events(self) -> int:
-        """Read what has arrived, and return the state."""
+    def poll_events(self, *, has_work: bool = False) -> int:
+        """Read what has arrived, and return the state. `has_work` says that the event loop is known to have work."""
         if self.batch:
             self.batch.send()
         self.loop.waits += 1  # A thread that keeps polling runs the loop, so the helper need not.
-        if not self._read_all():
+        if (has_work or self._has_work()) and not self._read_all():
             self.loop.run_pending()
         if self._signal is not None:
             self._signal.clear()
         self._seen = self.state
         return self._seen
+
+    def _has_work(self) -> bool:
+        """Return whether the event loop has something to do, which costs far less than running it."""
+        loop = self.loop
+        if loop.due <= monotonic() or loop.descriptor < 0:
+            return True
+        poller = new_poller()
+        poller.register(loop.descriptor, POLLIN)
+        return bool(poller.poll(0))
 
     def _read_all(self) -> bool:
         """Read what has arrived from the only peer; return whether the event loop has nothing else to do now."""
@@ -351,7 +386,9 @@ class BlockingSocket(Generic[S]):
         is_read_ahead = wanted == CAN_RECEIVE and (self.received or self.entries)
         if is_read_ahead and self.interruption is None:
             return CAN_RECEIVE
-        self.send_batches()
+        if wanted == CAN_SEND and self.batch.limit:
+            return CAN_SEND
+        self.send_batches(will_wait=timeout != 0)
         began = monotonic()
         until = None if timeout is None else began + timeout
         if self.is_lockstep and wanted & CAN_RECEIVE and timeout != 0:
@@ -368,7 +405,8 @@ class BlockingSocket(Generic[S]):
                 self.loop.wait(lambda: self.state & wanted or self.interruption or self.socket.closed, left)
             ready = self.state & wanted
         self.check()
-        note_wait(began)
+        if timeout != 0 and wanted & CAN_RECEIVE:
+            note_wait(began)
         return ready
 
     def _wait_for_link(self, wanted: int, until: float | None) -> int | None:
@@ -404,7 +442,7 @@ class BlockingSocket(Generic[S]):
         self._direct = link.direct_descriptor() if own >= 0 else -1
         self._link = link
         if self._direct >= 0:
-            self._poller = native("select", "poll")()
+            self._poller = new_poller()
             self._poller.register(own, POLLIN)
             self._poller.register(self._direct, POLLIN)
 

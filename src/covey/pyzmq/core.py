@@ -45,6 +45,7 @@ _CLASSES = {
 # Operations on enums take ten times as long.
 _DONTWAIT = int(Flag.DONTWAIT)
 _SNDMORE = int(Flag.SNDMORE)
+_ROUTER = int(SocketType.ROUTER)
 _INPROC = "inproc://"
 _PUBLISHERS = (SocketType.PUB, SocketType.XPUB)
 _INPROC_CONNECT_TIMEOUT = 0.5
@@ -110,28 +111,26 @@ class Core(BlockingSocket[Any]):
         self.check()
         if flags & _SNDMORE:
             parts = self.parts.setdefault(get_ident(), [])  # Each thread has its own message.
-            if not parts and flags & _DONTWAIT and not self.poll_events() & CAN_SEND:
+            needs_room = not parts and flags & _DONTWAIT and not self.batch.limit
+            if needs_room and not self.poll_events() & CAN_SEND:
                 raise WouldBlock("no peer has room")
             parts.append(frame)
             return
-        self.send_frames([*self.parts.pop(get_ident(), ()), frame], flags)
+        frames = [*self.parts.pop(get_ident(), ()), frame]
+        if not self.batch.add(frames):
+            self.send_frames(frames, flags)
 
-    def send_frames(self, frames: list[bytes], flags: int) -> None:
-        """Send a whole message."""
+    def send_frames(self, frames: list[bytes], flags: int, *, is_async: bool = False) -> None:
+        """Send a whole message; see `send` for `is_async`."""
         self.check()
-        if self._is_local and (flags & _DONTWAIT or self.kind in _PUBLISHERS):
-            # With `inproc://`, disconnections and subscriptions must take effect immediately.
-            self.poll_events()
-        if self.kind == SocketType.ROUTER and len(frames) == 1:
+        if len(frames) == 1 and self.kind == _ROUTER:
             if self.socket.router_mandatory:
                 raise ZMQError(errno.EHOSTUNREACH)
             return  # libzmq drops it too, because it finds no peer of that name.
-        self.send(frames, _seconds(0 if flags & _DONTWAIT else self.send_timeout))
-
-    @property
-    def send_timeout_seconds(self) -> float | None:
-        """The send timeout in seconds, or None for no limit."""
-        return _seconds(self.send_timeout)
+        # With `inproc://`, disconnections and subscriptions must take effect immediately.
+        polls = self._is_local and (bool(flags & _DONTWAIT) or self.kind in _PUBLISHERS)
+        timeout = _seconds(0 if flags & _DONTWAIT else self.send_timeout)
+        self.send(frames, timeout, polls=polls, is_async=is_async)
 
     def receive_frame(self, flags: int) -> bytes:
         """Return the next frame, which may be part of a multipart message."""

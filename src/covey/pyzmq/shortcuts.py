@@ -24,9 +24,6 @@ from .errors import translated
 
 _SNDMORE = int(Flag.SNDMORE)
 _DONTWAIT = int(Flag.DONTWAIT)
-_MIN_ASYNC_BURST_LENGTH = 32
-"""Burst length from which `zmq.asyncio` batches. It is short, because the program's event loop sends the batch as soon
-as the program waits for anything."""
 
 
 def add_shortcuts(sock: Any) -> None:
@@ -38,7 +35,6 @@ def add_shortcuts(sock: Any) -> None:
             sock.__dict__["send_multipart"] = _fast_send_multipart(sock)
     asynchronous = sys.modules.get("zmq.asyncio")
     if asynchronous is not None and kind is getattr(asynchronous, "Socket", None):
-        sock.core.batch.min_burst_length = _MIN_ASYNC_BURST_LENGTH
         sock.__dict__.update(_async_senders(sock))
         sock.__dict__.update(_async_receivers(sock))
     if kind.recv is zmq.Socket.recv:
@@ -191,7 +187,7 @@ def _async_senders(sock: Any) -> dict[str, Any]:
             return False
         try:
             loop = get_running_loop()
-            core.send_frames(frames, _DONTWAIT)
+            core.send_frames(frames, _DONTWAIT, is_async=True)
         except (CoveyError, ZMQError, RuntimeError):
             return False
         if batch:

@@ -1,0 +1,79 @@
+"""Polling several sockets and descriptors."""
+
+import pytest
+
+pytestmark = pytest.mark.needs("zmq")
+
+_TWO_PAIRS = """
+context = zmq.Context()
+def pair(endpoint):
+    push, pull = context.socket(zmq.PUSH), context.socket(zmq.PULL)
+    push.sndhwm = pull.rcvhwm = 0
+    pull.bind(endpoint)
+    push.connect(pull.last_endpoint.decode())
+    poller.register(pull, zmq.POLLIN)
+    return push, pull
+poller = zmq.Poller()
+data_out, data = pair("tcp://127.0.0.1:*")
+control_out, control = pair("inproc://control")
+"""
+
+
+def test_a_backlog_on_one_socket_hides_no_other_socket_or_descriptor(backend):
+    program = """
+    reader, writer = os.pipe()
+    poller.register(reader, zmq.POLLIN)
+    for _ in range(500):
+        data_out.send_multipart([b"a", b"b"])
+    data.recv_multipart()
+    data.poll()
+    print(poller.poll() == [(data, zmq.POLLIN)])
+    control_out.send(b"stop")
+    os.write(writer, b"x")
+    print(poller.poll() == [(data, zmq.POLLIN), (control, zmq.POLLIN), (reader, zmq.POLLIN)])
+    context.destroy(0)
+    """
+    assert backend.run(_TWO_PAIRS, program).split() == ["True", "True"]
+
+
+def test_each_message_that_a_poll_reports_can_be_received_and_none_is_overlooked(backend):
+    program = """
+    def send(push):
+        for number in range(3000):
+            push.send_multipart([b"", b"%d" % number])
+    senders = [threading.Thread(target=send, args=[push]) for push in (data_out, control_out)]
+    for sender in senders:
+        sender.start()
+    found = {data: [], control: []}
+    while sum(map(len, found.values())) < 6000:
+        for socket, _ in poller.poll():
+            found[socket].append(int(socket.recv_multipart(zmq.DONTWAIT)[1]))
+    for sender in senders:
+        sender.join()
+    print(found[data] == found[control] == [*range(3000)], poller.poll(0), poller.poll(20))
+    context.destroy(0)
+    """
+    assert backend.run(_TWO_PAIRS, program) == "True [] []"
+
+
+def test_the_rest_of_a_message_is_reported(backend):
+    program = """
+    data_out.send_multipart([b"a", b"b"])
+    data.recv()
+    print(poller.poll(0) == [(data, zmq.POLLIN)], data.recv(), poller.poll(0))
+    context.destroy(0)
+    """
+    assert backend.run(_TWO_PAIRS, program) == "True b'b' []"
+
+
+@pytest.mark.parametrize("wait", ["poller.poll(1)", "control.poll(1)", "poller.poll(0), poller.poll(0)"])
+def test_a_thread_that_waits_holds_no_batch(on_covey, wait):
+    program = f"""
+    poller.unregister(data)
+    poller.register(context.socket(zmq.PULL))
+    while len(data_out.core.batch) < 10:
+        data_out.send_multipart([b"a", b"b"])
+    {wait}
+    print(len(data_out.core.batch))
+    """
+    assert on_covey.run("import warnings; warnings.simplefilter('ignore')", _TWO_PAIRS, program) == "0"
