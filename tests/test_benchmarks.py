@@ -121,3 +121,14 @@ def test_the_comparison_of_workloads_finds_an_injected_slowdown(tmp_path):
     lines = [cells[0] for cells in table_of("compare", str(root), "--new", str(tmp_path), "--seeds=1")]
     assert any(line.startswith("WORSE  delay") for line in lines)
     assert lines[-1] == "1 of 1 workloads are worse in some figure, 0 better"
+
+
+@pytest.mark.needs("pydantic")
+def test_the_comparison_measures_a_viewer_next_to_reliable_messages_and_an_outage():
+    from benchmarks.compare.workloads import choose
+
+    spec = choose(82)
+    assert (spec["wait"], spec["outage"], spec["overlap"]) == (True, 3, {"latest": True})
+    lines = [cells[0] for cells in table_of("compare", str(Path(__file__).parents[1]), "--seeds=82")]
+    assert "topics, viewer's frames: the median of new over old is 1.00" in lines
+    assert lines[-1] == "0 of 1 workloads are worse in some figure, 0 better"
