@@ -148,6 +148,7 @@ class Route:
 
     Attributes:
         is_usable: whether the socket types allow this direction.
+        is_rep_echo: whether one REP is both ends. It gets room for a message only by receiving it.
         frame_count, byte_count: what it has forwarded.
         lost: the number of messages that a socket has rejected with an error.
     """
@@ -157,6 +158,7 @@ class Route:
         self.target = target
         self.capture = capture
         self.is_usable = source.receives and target.sends
+        self.is_rep_echo = isinstance(source.socket, Rep) and source.socket is target.socket
         self.frame_count = 0
         self.byte_count = 0
         self.lost = 0
@@ -174,7 +176,7 @@ class Route:
 
     def full_end(self) -> End | None:
         """Return the end that has no room for the next message, if any."""
-        if not self.target.has_room:
+        if not (self.target.has_room or self.is_rep_echo):
             return self.target
         if self.capture is None or self._copied or self.capture.has_room:
             return None

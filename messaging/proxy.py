@@ -80,7 +80,8 @@ class Proxy:
             control: a socket that receives the commands PAUSE, RESUME, TERMINATE and STATISTICS; a REP answers each.
 
         Raises:
-            UsageError: the two types cannot exchange messages in either direction, or one is REQ or REP.
+            UsageError: the two types cannot exchange messages in either direction, or they are two sockets of which
+                one is REQ or REP.
 
         Cancel: no message is lost.
         """
@@ -100,7 +101,8 @@ class Proxy:
     def _check_types(self) -> None:
         if not self._forwarder.routes:
             raise UsageError(f"{self._front.socket!r} and {self._back.socket!r} cannot exchange messages")
-        if self._front.is_lockstep or self._back.is_lockstep:
+        has_lockstep = self._front.is_lockstep or self._back.is_lockstep
+        if has_lockstep and not self._forwarder.inbound.is_rep_echo:
             raise UsageError("a proxy needs a ROUTER in place of a REP, and a DEALER in place of a REQ")
         self._forwarder.check_capture()
 

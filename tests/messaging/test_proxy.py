@@ -183,6 +183,16 @@ async def test_restarted_proxies_deliver_everything_once_and_in_order(seed) -> N
         assert arrived == [message[1:] if isinstance(back, Router) else message for message in messages]
 
 
+@pytest.mark.parametrize("kind", [Router, Rep])
+async def test_one_socket_may_be_both_ends(kind) -> None:
+    requests = [[b"", *message] for message in numbered(5)]
+    async with kind() as echo, Dealer() as client:
+        await join(client, echo)
+        await client.send_many(requests)
+        async with forwarding(echo, echo):
+            assert [await soon(client.recv_multipart()) for _ in requests] == requests
+
+
 async def test_a_batch_is_dealt_round_robin() -> None:
     async with Pull() as front, Push() as back, Push() as source, Pull() as first, Pull() as second:
         await join(source, front)

@@ -232,12 +232,15 @@ def test_a_monitored_queue_joins_two_routers_and_labels_its_copies(backend):
     check(backend, program)
 
 
-def test_one_socket_may_be_both_ends(backend):
-    program = """
-        echo, client = joined(zmq.ROUTER, zmq.REQ)
+@pytest.mark.parametrize("kind", ["ROUTER", "REP"])
+def test_one_socket_may_be_both_ends(backend, kind):
+    program = f"""
+        echo, client = joined(zmq.{kind}, zmq.DEALER)
+        for word in b"x", b"y", b"z":
+            client.send_multipart([b"", word])
+        time.sleep(0.1)
         start(zmq.proxy, echo, echo)
-        client.send(b"x")
-        assert client.recv() == b"x"
+        assert [client.recv_multipart()[1] for _ in range(3)] == [b"x", b"y", b"z"]
     """
     check(backend, program)
 
