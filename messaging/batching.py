@@ -40,6 +40,7 @@ class Batcher:
     """
 
     __slots__ = (
+        "_flushed_at",
         "_has_waited",
         "_held",
         "_is_scheduled",
@@ -57,6 +58,7 @@ class Batcher:
         self._is_yielding = False
         self._has_waited = False  # whether the program has let its loop run since a batch was last due
         self._unbatched = 0  # number of further messages to write singly
+        self._flushed_at = 0.0  # when a batch was last due
         self.due = 0.0
         self.must_yield = False
 
@@ -74,10 +76,12 @@ class Batcher:
         """Note that the application has queued a message for some peers, and flush if that is due."""
         if perf_counter() < self.due:
             return
-        further_writes = max(peers, len(self._held), 1) - 1
-        overdue = perf_counter() - self.due - further_writes * _DELAY_PER_PEER
+        writes = max(peers, len(self._held), 1)
+        self.due = self._flushed_at + PAUSE + (writes - 1) * _DELAY_PER_PEER
+        overdue = perf_counter() - self.due
         if overdue >= 0 or self._unbatched:
-            self._flush_now(has_paused=overdue >= PAUSE)
+            # Earlier writes to many peers take time too, and must not pass for a computation.
+            self._flush_now(has_paused=overdue >= writes * PAUSE)
 
     async def let_loop_run(self) -> None:
         """Yield to the event loop for one iteration, on behalf of a program that does not wait itself."""
@@ -98,7 +102,8 @@ class Batcher:
             self._has_waited = False
             self._schedule(self._loop)
             self._flush()
-        self.due = perf_counter() + (0 if self._unbatched else PAUSE)
+        self._flushed_at = perf_counter()
+        self.due = self._flushed_at + (0 if self._unbatched else PAUSE)
 
     def _schedule(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._is_scheduled:
