@@ -45,7 +45,7 @@ class Dating(NamedTuple):
     silent_since: float = 0.0
     """For a presumed will, when its broker was last heard."""
     is_restored: bool = False
-    """Whether its keeper has it from a file or from another broker."""
+    """Whether its owner has it from a file or from another broker."""
     origin: float = 0.0
     """For a copy of a value from the mesh, the timestamp of the original, which identifies it whatever the clocks."""
 
@@ -65,7 +65,7 @@ class RetainedMessage(NamedTuple):
     batch: Batch
     at: float
     """From `RetainedMessages.now`."""
-    keeper: UUID
+    owner: UUID
     """The broker that keeps it in the mesh."""
     ends: float
     """Monotonic time after which it is deleted; infinite for never."""
@@ -187,7 +187,7 @@ class RetainedMessages:
         self,
         batch: Batch,
         at: float,
-        keeper: UUID,
+        owner: UUID,
         *,
         dating: Dating | None = None,
         is_own: bool = False,
@@ -198,13 +198,13 @@ class RetainedMessages:
         Args:
             batch: messages of one topic.
             at: from `now` of the broker whose client published it.
-            keeper: the broker that keeps it in the mesh.
+            owner: the broker that keeps it in the mesh.
             dating: by default, it was published at the time `at`.
-            is_own: whether the keeper is this broker.
+            is_own: whether the owner is this broker.
             presumed_dead: see `RetainedMessage`.
         """
         topic = batch.topic
-        # The configured lifetime applies only at the keeper, which tells the other brokers when it clears the topic.
+        # The configured lifetime applies only at the owner, which tells the other brokers when it clears the topic.
         ends = batch.expires or math.inf
         if is_own:
             age = max(0.0, time.time() - at)
@@ -219,7 +219,7 @@ class RetainedMessages:
         if presumed_dead and former:
             # If one presumed will replaces another, the message to restore is still the one from before both.
             displaced = former.displaced if former.presumed_dead else former
-        message = RetainedMessage(stored, at, keeper, ends, dating or Dating(at), presumed_dead, displaced)
+        message = RetainedMessage(stored, at, owner, ends, dating or Dating(at), presumed_dead, displaced)
         self._by_topic[topic] = message
         if former is None:
             self._memory += message.memory + self._tree.growth(topic)

@@ -1,11 +1,11 @@
-"""The one owner of a broker's retained messages.
+"""Applies every change to a broker's retained messages.
 
 A topic's value reaches a broker from its own clients, as a statement of another broker, and as a kept value or last
 words from the mesh, in any order. `current.py` of the mesh decides which is current, and `Retention` which subscribers
 still need it.
 
-Each retained message has a *keeper*, the broker that tells the others about it and keeps it in the mesh. A broker that
-holds a message whose keeper is gone adopts it. If several do, the one with the smallest uuid stays its keeper. Every
+Each retained message has an *owner*, the broker that tells the others about it and keeps it in the mesh. A broker that
+holds a message whose owner is gone adopts it. If several do, the one with the smallest uuid stays its owner. Every
 broker keeps the deletions.
 """
 
@@ -238,13 +238,13 @@ class Retention:
     def keep_restored(self) -> None:
         """Keep the restored messages and the deletions in the mesh, with the dates that they have now."""
         for message in self.messages.all():
-            if message.keeper == self._uuid and message.dating.is_restored:
+            if message.owner == self._uuid and message.dating.is_restored:
                 self._keep_in_mesh(message)
         for topic in self.messages.deleted:
             self._keep_deletion(topic)
 
     def _keep(self, batch: Batch, at: float, dating: Dating, presumed_dead: UUID | None) -> RetainedMessage:
-        """Become the keeper of a message that was published earlier."""
+        """Become the owner of a message that was published earlier."""
         dating = dating._replace(is_restored=True)
         message = self.messages.put(
             batch, at, self._uuid, dating=dating, is_own=True, presumed_dead=presumed_dead
@@ -357,7 +357,7 @@ class Retention:
 
     def _is_kept_here(self, topic: str) -> bool:
         known = self.messages.get(topic)
-        return topic in self.messages.deleted if known is None else known.keeper == self._uuid
+        return topic in self.messages.deleted if known is None else known.owner == self._uuid
 
     def _keep_again(self, topic: str) -> None:
         known = self.messages.get(topic)
@@ -366,10 +366,10 @@ class Retention:
         else:
             self._keep_in_mesh(known)
 
-    def _follow_keeper(self, value: TopicMessage[Any]) -> None:
+    def _follow_owner(self, value: TopicMessage[Any]) -> None:
         """Take over the date with which another broker keeps a message, if that broker has corrected it."""
         known = self.messages.get(value.topic)
-        if known is None or known.keeper != value.sender.uuid or known.batch.payloads[0] != value.data:
+        if known is None or known.owner != value.sender.uuid or known.batch.payloads[0] != value.data:
             return
         if not value.sent or value.sent <= self._dates.rank_of(known) + current.SAME_TIME:
             return
@@ -416,8 +416,8 @@ class Retention:
                     self.withdraw(topic, author)
         for message in self.messages.ended():
             topic = message.batch.topic
-            # Only the keeper has the value in the mesh, so it alone withdraws it and announces a tombstone.
-            if message.keeper != self._uuid:
+            # Only the owner has the value in the mesh, so it alone withdraws it and announces a tombstone.
+            if message.owner != self._uuid:
                 self.messages.remove(topic)
                 continue
             at = self.messages.now(topic)
@@ -432,7 +432,7 @@ class Retention:
         self._follow_clock()
         yield from self.wills.statements()
         for message in self.messages.all():
-            if message.keeper == self._uuid:
+            if message.owner == self._uuid:
                 yield self._repeating(message)
         for topic, at in self.messages.cleared.items():
             yield self._tombstone(topic, at)
@@ -459,7 +459,7 @@ class Retention:
         known = self.messages.get(change.topic)
         if location != self._uuid:  # The client has not moved here.
             return None
-        if known is None or known.keeper != self._uuid:  # This broker has no message to defend.
+        if known is None or known.owner != self._uuid:  # This broker has no message to defend.
             return None
         if known.at < since:  # The message is from before the client came.
             return None
@@ -566,17 +566,17 @@ class Retention:
             return False
         is_same_change = change.at == known_at
         if is_same_change:
-            if known is None or known.keeper == broker:  # The statement repeats what is known.
+            if known is None or known.owner == broker:  # The statement repeats what is known.
                 return True
             # If two brokers keep the same message, the one with the smaller uuid wins.
-            if known.keeper < broker and self._is_present(known.keeper):
+            if known.owner < broker and self._is_present(known.owner):
                 return False
             if dating.sent == UNKNOWN_DATE:
                 dating = known.dating
 
         batch = change.batch()
-        # The sender is the keeper from now on, so this broker's value must leave the mesh.
-        if known is not None and known.keeper == self._uuid:
+        # The sender is the owner from now on, so this broker's value must leave the mesh.
+        if known is not None and known.owner == self._uuid:
             is_replaced_by_news = bool(change.payload) and not change.is_repeated
             # Keepers must not fall back on this value when the new one expires, or on a will that has proved false.
             if is_replaced_by_news or (was_presumed and not is_presumed):
@@ -595,7 +595,7 @@ class Retention:
             self._accounts.drop(1, _NO_ROOM)
         if not is_presumed and self.messages.sent_of(topic) is not None:
             self._record_change(change, broker, dating.sent)
-        if is_same_change:  # Only the keeper has changed, which is no news to subscribers.
+        if is_same_change:  # Only the owner has changed, which is no news to subscribers.
             return True
 
         refutes_will = known is not None and _refutes_will(change, broker, known)
@@ -621,7 +621,7 @@ class Retention:
         """Return the state of a topic, unless it is for another broker to tell."""
         known = self.messages.get(topic)
         if known is not None:
-            return self._repeating(known) if known.keeper == self._uuid else None
+            return self._repeating(known) if known.owner == self._uuid else None
         at = self.messages.known_at(topic)
         return self._tombstone(topic, at) if at else None
 
@@ -636,7 +636,7 @@ class Retention:
                 # A client that has connected elsewhere is alive, so its will does not count.
                 if not self.wills.has_moved_from(will.will_of, broker):
                     self._presume_will(will.batch(), broker, last_seen)
-            elif known is None or known.keeper == broker:
+            elif known is None or known.owner == broker:
                 self._presume_will(will.batch(), broker, last_seen)
             else:  # Without a tag, the ingress cannot hold the last words back.
                 asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_again, will.topic)
@@ -653,7 +653,7 @@ class Retention:
         if known is not None:
             is_presumed_already = known.presumed_dead == broker
             # What was retained elsewhere after the broker fell silent is newer than its clients' wills.
-            is_newer_elsewhere = known.keeper != broker and self._dates.rank_of(known) > last_seen
+            is_newer_elsewhere = known.owner != broker and self._dates.rank_of(known) > last_seen
             if is_presumed_already or is_newer_elsewhere:
                 return
         payload = will.payloads[0]  # An empty one clears the topic, which needs no room.
@@ -700,7 +700,7 @@ class Retention:
             self._write()
 
     def expect_orphans(self) -> None:
-        """Adopt the messages whose keeper is gone, or give a broker with a smaller uuid time to do so."""
+        """Adopt the messages whose owner is gone, or give a broker with a smaller uuid time to do so."""
         if all(self._uuid < other for other in self._brokers):
             self._adopt_orphans()
         else:
@@ -714,7 +714,7 @@ class Retention:
 
     def _adopt_orphans(self) -> None:
         self._follow_clock()
-        orphans = [known for known in self.messages.all() if not self._is_present(known.keeper)]
+        orphans = [known for known in self.messages.all() if not self._is_present(known.owner)]
         for message in orphans:
             self._adopt(message)
 
@@ -737,7 +737,7 @@ class Retention:
         false_wills = [known for known in self.messages.all() if known.presumed_dead == broker]
         for will in false_wills:
             topic = will.batch.topic
-            if will.keeper == self._uuid:
+            if will.owner == self._uuid:
                 self._forget(topic)
             if will.displaced is not None:
                 self._adopt(will.displaced)
@@ -757,8 +757,8 @@ class Retention:
         self._mark_seen(batch, sent)
         self._last_words.pop(hash(topic), None)
         known = self.messages.get(topic)
-        is_from_keeper = known is not None and known.keeper == publisher
-        if is_from_keeper or self.messages.known_at(topic) <= sent:
+        is_from_owner = known is not None and known.owner == publisher
+        if is_from_owner or self.messages.known_at(topic) <= sent:
             return
         # It has arrived after a newer one from elsewhere, as happens after a partition.
         if not self._overtaken:
@@ -809,7 +809,7 @@ class Retention:
         """Apply a deletion or a will from the mesh that other brokers do not tell, so that it outlasts its holder."""
         self._follow_clock()
         if value.sender.uuid in self._brokers and not value.stored:
-            self._follow_keeper(value)
+            self._follow_owner(value)
             return
         self._correct_rank(value)
         if not value.sent and _is_kept_by_broker(value):
@@ -847,9 +847,9 @@ class Retention:
         may_be_successor = known.presumed_dead is not None and not current.is_last_words(value)
         # Brokers settle the wills of their clients among themselves.
         is_client_will = current.is_last_words(value) and current.MQTT_RETAIN in all_properties(value)
-        # The keeper of the message may know the date that this broker lacks.
-        is_for_keeper = value.kept and known.keeper != self._uuid and known.dating.sent == UNKNOWN_DATE
-        is_left_to_others = is_client_will or is_for_keeper
+        # The owner of the message may know the date that this broker lacks.
+        is_for_owner = value.kept and known.owner != self._uuid and known.dating.sent == UNKNOWN_DATE
+        is_left_to_others = is_client_will or is_for_owner
         may_outrank = is_later or may_be_successor
         if not may_outrank or is_left_to_others or self.supersedes(value):
             return
@@ -861,7 +861,7 @@ class Retention:
         if known.presumed_dead is not None:
             # The value also replaces the message before the will, which a file may still have.
             at += HALF_TICK
-            if known.keeper == self._uuid:  # Keepers must not fall back on a will that may yet prove false.
+            if known.owner == self._uuid:  # Keepers must not fall back on a will that may yet prove false.
                 self._forget(topic)
         if outlasts and has_content and self.messages.has_room(batch):
             batch.retain = True
@@ -906,7 +906,7 @@ class Retention:
         self.messages.predecessors.restore(topic, replaced.predecessors)
         displaced = message.displaced
         if displaced is not None:  # The will must displace it again, in case its broker returns.
-            self.messages.put(displaced.batch, at + HALF_TICK, displaced.keeper, dating=displaced.dating)
+            self.messages.put(displaced.batch, at + HALF_TICK, displaced.owner, dating=displaced.dating)
         self._adopt(message._replace(at=at))
 
     def _learn_deletion(self, deletion: TopicMessage[Any]) -> None:
@@ -935,7 +935,7 @@ class Retention:
     def _learn_will(self, will: TopicMessage[Any]) -> None:
         """Replace a message from the file with the will that was published when this broker died."""
         known = self.messages.get(will.topic)
-        is_restored_here = known is not None and known.keeper == self._uuid and known.dating.is_restored
+        is_restored_here = known is not None and known.owner == self._uuid and known.dating.is_restored
         if not is_restored_here or self.supersedes(will):
             return
         batch = batch_from_mesh(will, [will.data])
@@ -953,7 +953,7 @@ class Retention:
         is_from_broker = sender in self._brokers and not value.stored
         ours = self.messages.get(topic)
         if ours is not None:
-            if is_from_broker and ours.keeper == sender:  # The keeper's changes also arrive as statements.
+            if is_from_broker and ours.owner == sender:  # The owner's changes also arrive as statements.
                 return True
             is_copy = (is_from_broker or value.stored) and ours.batch.payloads[0] == value.data
             if is_copy and self._dates.rank_of(ours) != -math.inf:  # Otherwise only the copy may have a date.
