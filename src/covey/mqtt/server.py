@@ -87,8 +87,8 @@ class MqttServer:
             start(broker.watch, "MQTT clients")
             start(broker.status.run, "status for MQTT clients")
             # The file may hold what was replaced while this broker was away, or lack the wills of its last clients.
-            await exchange.ingress.look_up_topics(exchange.retention.topics_from_file(), own=False)
-            exchange.retention.keep_restored()
+            await exchange.ingress.look_up_topics(exchange.retention.dates.topics_from_file(), own=False)
+            exchange.retention.ranking.keep_restored()
             start(exchange.ingress.review_stored, "review of stored MQTT messages")
             self._holders.append(self)
             stack.callback(self._holders.remove, self)

@@ -30,7 +30,7 @@ async def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_mes
     _, node = await serve(limits=ClientLimits(retain_for=100.0))
     retention = serve.brokers[node].exchange.retention
     will = LastWill.of("state", Batch("state", [b"offline"], retain=True)).message
-    retention.broker_lost(UUID(int=2), [will], time.time())
+    retention.presumed_wills.broker_lost(UUID(int=2), [will], time.time())
     assert [retained.batch.payloads for retained in retention.messages.within("#")] == [[b"offline"]]
     assert [message.data for message in await node.get("state")] == [b"offline"]
 

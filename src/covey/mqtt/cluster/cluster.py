@@ -144,7 +144,7 @@ class Cluster:
     async def _scan_regularly(self) -> None:
         while True:
             self._scan()
-            self._retention.adopt_if_due()
+            self._retention.ownership.adopt_if_due()
             await asyncio.sleep(_SCAN_INTERVAL)
 
     async def _watch_events(self) -> None:
@@ -178,7 +178,7 @@ class Cluster:
             task.cancel()
         # A broker whose certificate is no longer valid must not change retained messages through its wills.
         wills = other.wills.values() if self._trusts(other.peer) else ()
-        self._retention.broker_lost(uuid, wills, last_seen or time.time())
+        self._retention.presumed_wills.broker_lost(uuid, wills, last_seen or time.time())
 
     # -- sending
 
@@ -241,7 +241,7 @@ class Cluster:
             for session in self._sessions
             if session.outlet is not None
         ]
-        return [self._shares(), *connected, *self._retention.statements()]
+        return [self._shares(), *connected, *self._retention.ownership.statements()]
 
     # -- receiving
 
@@ -285,7 +285,7 @@ class Cluster:
                 break
             position = page.next
         # This comes last, so that it restores old messages only where the broker's state had nothing newer.
-        self._retention.withdraw_wills(other.peer.uuid)
+        self._retention.presumed_wills.withdraw_wills(other.peer.uuid)
         self._exchange.write()
 
     async def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
@@ -305,30 +305,30 @@ class Cluster:
                 elif _is_valid(statement):
                     other.set_will(statement.topic, statement.message)
         if other.peer.uuid not in self.others:  # It has left in the meantime.
-            self._retention.expect_orphans()
+            self._retention.ownership.expect_orphans()
         self._exchange.write()
 
     def _apply_retained(self, other: OtherBroker, statement: Retained, *, is_news: bool) -> None:
-        if not self._retention.is_acceptable(statement):
+        if not self._retention.replication.is_acceptable(statement):
             return
-        newer = self._retention.outrank_late_will(statement)
+        newer = self._retention.replication.outrank_late_will(statement)
         if newer is not None:
             self._exchange.publish(newer)
             return
-        if not is_news and self._retention.outrank_yield(statement):
+        if not is_news and self._retention.replication.outrank_yield(statement):
             return
         dating = statement.dating(other.date_shift)
-        if self._retention.outrank_older(statement, other.peer.uuid, dating):
+        if self._retention.replication.outrank_older(statement, other.peer.uuid, dating):
             return
         age = time.time() - statement.at - other.shift
         is_just_published = is_news and not statement.is_repeated
         published = time.perf_counter() - age if is_just_published else -math.inf
-        is_accepted = self._retention.merge(statement, other.peer.uuid, published, dating)
+        is_accepted = self._retention.replication.merge(statement, other.peer.uuid, published, dating)
         if is_accepted:
             return
         # A broker that adopts a message may have missed a later change, or that this one has adopted it too.
         if is_news and statement.is_repeated:
-            correction = self._retention.own_statement(statement.topic)
+            correction = self._retention.ownership.own_statement(statement.topic)
             if correction is not None:
                 other.enqueue(correction)
 

@@ -51,8 +51,9 @@ from ..protocol.properties import batch_from_mesh
 from ..sessions.accounting import Accounts
 from ..sessions.router import Router
 from ..sessions.session import ClientSession
+from .brokers import Brokers
 from .order import ClientOrder
-from .retention import Brokers, Retention
+from .retention import Retention
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -279,7 +280,7 @@ class Ingress:
             with suppress(PermissionDenied):  # The certificate has just expired.
                 subscription = inbox_of(self._node.subscribe(pattern))
                 subscription.wants_current = False  # `Retention` compares the values of publishers.
-                subscription.ledger.on_forget = self._retention.withdraw
+                subscription.ledger.on_forget = self._retention.program_values.withdraw
                 subscription.ledger.on_return = self._recheck
                 subscription.behind_changed = partial(self._behind_changed, cover)
                 cover.subscription = aiter(subscription)
@@ -403,7 +404,7 @@ class Ingress:
         is_outdated = subscription.ledger.is_outdated
         last_values = {message.topic: message for message in messages if message.keep}
         for topic, value in last_values.items():
-            may_mislead = not value.kept or self._retention.has_routed_last_words(topic)
+            may_mislead = not value.kept or self._retention.deliveries.has_routed_last_words(topic)
             if may_mislead and is_outdated(value):
                 self._recheck(topic)
         return [message for message in messages if message.kept and not is_outdated(message)]
@@ -492,9 +493,9 @@ class Ingress:
     def _route_run(self, run: list[_Message]) -> None:
         head = run[0]
         if head.keep and is_deletion(head) and _is_for_clients(head.topic):
-            self._retention.learn(head)
+            self._retention.program_values.learn(head)
         elif head.keep or is_last_words(run[-1]):
-            self._retention.yield_to(run[-1])
+            self._retention.program_values.yield_to(run[-1])
         if not (self._router.has_subscribers(head.topic) and _is_for_clients(head.topic)):
             return
         batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
@@ -507,9 +508,9 @@ class Ingress:
         else:
             self._router.route(batch)
         if batch.retain:
-            self._retention.note_published(batch, publisher, head.sent)
+            self._retention.deliveries.note_published(batch, publisher, head.sent)
         elif is_last_words(run[-1]):
-            self._retention.note_last_words(batch, run[-1])
+            self._retention.deliveries.note_last_words(batch, run[-1])
 
     def _may_overtake(self, message: _Message) -> bool:
         return bool(self._order.behind) and message.sender.uuid in self._order.behind
@@ -608,13 +609,13 @@ class Ingress:
         reviewed_peers: set[UUID] = set()
         reviewed_steps = 0
         fetched = 0
-        while topics := retention.topics_from_file():
+        while topics := retention.dates.topics_from_file():
             # A node that is new now may not have restored its values yet, so it counts as new once more.
             peers = self._peer_uuids()
             await asyncio.sleep(_review_pause(time.monotonic() - started_at, len(topics), fetched))
             has_newcomers = not self._peer_uuids() <= reviewed_peers
-            if has_newcomers or retention.clock_steps != reviewed_steps:
-                reviewed_steps = retention.clock_steps
+            if has_newcomers or retention.dates.step_count != reviewed_steps:
+                reviewed_steps = retention.dates.step_count
                 fetched = await self.look_up_topics(topics, own=False)
             reviewed_peers = peers
 
@@ -660,27 +661,29 @@ class Ingress:
         by_topic: dict[str, list[_Message]] = {}
         for message in messages:
             if is_last_words(message):
-                self._retention.repeat_will(message)
+                self._retention.deliveries.repeat_will(message)
             # What this node keeps for clients is among the retained messages already.
             is_own = message.sender.uuid == self._node.uuid and not message.stored
             if is_own or not _is_for_clients(message.topic):
                 continue
             with contained("a deletion or a will from the mesh"):
-                self._retention.learn(message)
+                self._retention.program_values.learn(message)
             by_topic.setdefault(message.topic, []).append(message)
         for topic, values in by_topic.items():
             value = current_of(values, running={value.sender.uuid for value in values if not value.stored})
             if value is None or is_deletion(value):
                 continue
             with contained("a kept value for MQTT clients"):
-                is_needed = self._router.has_subscribers(topic) and not self._retention.supersedes(value)
+                is_needed = self._router.has_subscribers(topic) and not self._retention.ranking.supersedes(
+                    value
+                )
                 if is_state(value):
-                    self._retention.yield_to(value)
+                    self._retention.program_values.yield_to(value)
                 if not is_needed:
                     continue
                 batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
                 if not batch.has_expired():
-                    self._retention.offer_kept(batch, value, self._is_peer)
+                    self._retention.deliveries.offer_kept(batch, value, self._is_peer)
 
     def _is_peer(self, uuid: UUID) -> bool:
         return any(peer.uuid == uuid for peer in self._node.peers())

@@ -30,6 +30,7 @@ HALF_TICK = 5e-7
 """Half the minimum interval between two changes to a topic, in seconds."""
 UNKNOWN_DATE = 1.0
 """Stands for a date that a broker does not know, or cannot tell because it is before 1970 by its clock."""
+NO_ROOM = "there is no room for the retained messages of another broker"
 TOMBSTONE_LIFETIME = 86400.0
 """Seconds for which a cleared topic is remembered, so that a returning broker does not resurrect its message."""
 
@@ -38,7 +39,7 @@ class Dating(NamedTuple):
     """What ranks a retained message among the values of the mesh (`current.py`). Times are by this machine's clock.
 
     Brokers must agree to the last bit without a common clock, so they compare `RetainedMessage.at`, and correct that
-    where it contradicts these dates (`Retention.outrank_older`).
+    where it contradicts these dates (`Replication.outrank_older`).
     """
 
     sent: float

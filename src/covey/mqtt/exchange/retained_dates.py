@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from covey.bounded import BoundedTable
@@ -17,7 +18,7 @@ from covey.mesh.topics.message import TopicMessage
 from covey.system.clock import ClockSteps
 
 from .predecessors import Predecessor
-from .retained import MAX_RETAINED, UNKNOWN_DATE, RetainedMessage, RetainedMessages, moved
+from .retained import MAX_RETAINED, UNKNOWN_DATE, Dating, RetainedMessage, RetainedMessages, moved
 
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""
@@ -36,10 +37,20 @@ class _Postponement(NamedTuple):
 
 
 class RetainedDates:
-    """The dates of retained messages and deletions."""
+    """The dates of retained messages and deletions.
 
-    def __init__(self, messages: RetainedMessages) -> None:
+    Args:
+        messages: those whose dates are meant.
+        on_step: called with the seconds of a step of the clock, after these dates have moved.
+
+    Attributes:
+        step_count: how often the clock was set.
+    """
+
+    def __init__(self, messages: RetainedMessages, on_step: Callable[[float], None]) -> None:
+        self.step_count = 0
         self._messages = messages
+        self._on_step = on_step
         self._steps = ClockSteps()
         self._followed = 0
         """The nanoseconds of steps that the dates include."""
@@ -64,6 +75,11 @@ class RetainedDates:
         if postponement is None:
             return date
         return postponement.earliest if date == UNKNOWN_DATE else max(date, postponement.earliest)
+
+    def present_dating(self, topic: str, dating: Dating) -> Dating:
+        """Return the dates of a topic's message by the present clock."""
+        date = self.date_of(topic, dating.sent)
+        return dating.moved(date - dating.sent)._replace(sent=date)
 
     def _postponement_of(self, topic: str, sent: float) -> _Postponement | None:
         postponement = self._postponements.get(topic)
@@ -144,12 +160,12 @@ class RetainedDates:
 
     # -- steps of the clock
 
-    def follow_clock(self) -> float:
-        """Move the dates of this run if the clock was set, and return the seconds of that step; 0 if it was not."""
+    def follow_clock(self) -> None:
+        """Move the dates of this run if the clock was set. Call this before a date is given, compared or told."""
         total = self._steps.total()
         step = (total - self._followed) / 1e9
         if abs(step) <= _TOLERANCE:
-            return 0.0
+            return
         self._followed = total
         self._started_at += step
         self._estimates = {}
@@ -163,7 +179,8 @@ class RetainedDates:
         for topic, sent in [*self._messages.deleted.items()]:
             if self._recorded.get(topic) != sent:
                 self._messages.redate_deletion(topic, moved(sent, step))
-        return step
+        self.step_count += 1
+        self._on_step(step)
 
     def after_step(self, message: RetainedMessage, step: float) -> RetainedMessage:
         """Return a message, and the one that it has displaced, with their dates after a step of some seconds."""

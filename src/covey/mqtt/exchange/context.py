@@ -1,0 +1,33 @@
+"""What all parts of `Retention` work with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+from uuid import UUID
+
+from ..sessions.accounting import Accounts
+from ..sessions.router import Router
+from .brokers import Brokers
+from .mesh import MeshLink
+from .retained import RetainedMessages
+from .retained_dates import RetainedDates
+from .reversals import Reversals
+from .wills import ClientWills
+
+
+class Context(NamedTuple):
+    """The broker around the parts, and the records that they share."""
+
+    uuid: UUID
+    """That of this broker's node."""
+    brokers: Brokers
+    router: Router
+    mesh: MeshLink
+    accounts: Accounts
+    write: Callable[[], None]
+    """Flushes the pending packets."""
+    messages: RetainedMessages
+    dates: RetainedDates
+    reversals: Reversals
+    wills: ClientWills

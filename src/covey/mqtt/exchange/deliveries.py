@@ -1,0 +1,267 @@
+"""Decides which subscribers still need a topic's value.
+
+A value can reach a broker as a live message, as a kept value, from a keeper and in a statement, in any order. Each
+subscriber should get it once, and the current value last.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from covey.bounded import BoundedTable
+from covey.mesh.topics import current
+from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.mesh.topics.properties import encode_properties
+
+from ..protocol.messages import Batch
+from ..sessions.session import ClientRoute, Subscription
+from .context import Context
+from .retained_dates import rank
+
+_MAX_SEEN = 200_000
+"""Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
+_MAX_LAST_WORDS = 100_000
+"""The topics whose last words are remembered, as many as can have a retained message."""
+_LAST_WORDS_DELAY = 0.2
+"""Seconds within which subscribers get the last words of a broker that was lost. A value that must follow them is
+routed again after that."""
+_CORRECTION_DELAY = 1.0
+"""Seconds within which another broker's statement about a retained message follows the message. The two may travel
+separately, so an earlier correction could miss one of them."""
+
+
+class _Seen(NamedTuple):
+    """A topic's retained value, which all subscriptions made before `until` have received."""
+
+    payload_hash: int
+    sent: float
+    """Unix time of its publication."""
+    until: float
+    """A `time.perf_counter` value."""
+    is_deletable: bool = True
+    """False for the value of a running program, which a deletion spares."""
+
+
+class Deliveries:
+    """Remembers what subscribers have last got on each topic."""
+
+    def __init__(self, context: Context) -> None:
+        self._messages = context.messages
+        self._dates = context.dates
+        self._reversals = context.reversals
+        self._router = context.router
+        self._write = context.write
+        self._seen: BoundedTable[int, _Seen] = BoundedTable(_MAX_SEEN)
+        """Keyed by the hash of the topic, so that long names take no memory."""
+        self._last_words: BoundedTable[int, TopicMessage[Any]] = BoundedTable(_MAX_LAST_WORDS)
+        """By the hash of a topic, the last words that its subscribers have got last, without their content."""
+        self._overtaken: set[str] = set()
+        """Topics whose subscribers may have received retained messages out of order."""
+
+    def follow_step(self, step: float) -> None:
+        """Move the recorded dates, because the clock was set forward by some seconds."""
+        for key, seen in [*self._seen.items()]:
+            self._seen[key] = seen._replace(sent=seen.sent + step)
+
+    # -- sending values
+
+    def replay(self, subscription: Subscription) -> None:
+        """Send the matching retained messages to a new subscription, except where it has a newer value already."""
+        route = ClientRoute.of([subscription])
+        for message in self._messages.within(subscription.filter):
+            seen = self._seen.get(hash(message.batch.topic))
+            if seen is not None:
+                was_subscribed = seen.until > subscription.since
+                ours = min(message.at, self._dates.rank_of(message))
+                if was_subscribed and seen.sent >= ours:
+                    continue
+            subscription.session.deliver(message.batch, route, is_replay=True)
+            message.batch.clear_cache()
+
+    def offer(self, batch: Batch, sent: float, made_after: float = -math.inf) -> None:
+        """Deliver a value from another member to the subscriptions that have not received it yet.
+
+        The same value can arrive several times and by several paths.
+
+        Args:
+            batch: one message.
+            sent: Unix time of its publication.
+            made_after: subscriptions that are older, by `time.perf_counter`, get it as a new message instead.
+        """
+        seen = self._seen.get(hash(batch.topic))
+        if seen is not None:
+            is_repeated = seen.payload_hash == hash(batch.payloads[0])
+            # The subscriptions from before `seen.until` have this value or a newer one.
+            if is_repeated or sent < rank(seen.sent):
+                made_after = max(made_after, seen.until)
+        has_subscribers = self._router.replay(batch, made_after)
+        if has_subscribers:
+            self._mark_seen(batch, sent)
+
+    def offer_kept(self, batch: Batch, value: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> None:
+        """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""
+        key = hash(value.topic)
+        will = self._last_words.get(key)
+        sent = rank(value.sent)
+        if not value.data:  # MQTT cannot retain it, but it still hides older messages.
+            self._mark_seen(batch, sent)
+        elif current.is_last_words(value):
+            # Last words can outrank others that have a slightly later date.
+            if will is not None and current.current_of([will, value]) is value:
+                sent = max(sent, will.sent)
+            self.offer(batch, sent)
+            self._remember_last_words(value)
+        elif will is not None and _refutes(value, will, is_peer):
+            del self._last_words[key]
+            seen = self._seen.get(key)
+            self._router.correct(batch, math.inf if seen is None else seen.until)
+            self._mark_seen(batch, sent)
+        else:
+            self.offer(batch, sent)
+        if key in self._seen and not current.is_deletable(value):
+            self._seen[key] = self._seen[key]._replace(is_deletable=False)
+
+    def offer_redated(self, batch: Batch, sent: float) -> None:
+        """Deliver a message that has got a later date, if subscribers have got another value."""
+        seen = self._seen.get(hash(batch.topic))
+        if seen is not None and seen.payload_hash != hash(batch.payloads[0]):
+            self.offer(batch, sent)
+
+    def offer_copy_later(self, batch: Batch, sent: float) -> None:
+        """Deliver another broker's copy of a value, unless subscribers soon get the original or a later value."""
+        asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._offer_copy, batch, sent)
+
+    def _offer_copy(self, batch: Batch, sent: float) -> None:
+        seen = self._seen.get(hash(batch.topic))
+        if seen is None or seen.sent < sent:
+            self.offer(batch, sent)
+            self._write()
+
+    def offer_deletion(self, topic: str, sent: float) -> None:
+        """Deliver a deletion to the subscribers that have got a value which it ends."""
+        seen = self._seen.get(hash(topic))
+        if seen is None:
+            return
+        has_deleted_value = seen.is_deletable and seen.sent < sent
+        if not has_deleted_value or seen.payload_hash == hash(b""):
+            return
+        batch = Batch(topic, [b""], 1, retain=True)
+        for part, recipient in self._router.deliveries(batch):
+            if not recipient.session.awaits_replay:  # A new subscriber has not got the value.
+                recipient.session.deliver(part, recipient)
+        self._mark_seen(batch, sent)
+
+    def correct(self, batch: Batch, at: float) -> None:
+        """Send the true state of a topic to all subscribers, because they have received a wrong one."""
+        self._router.route(batch.copy())
+        self._mark_seen(batch, at)
+
+    # -- what subscribers have got
+
+    def note_retained(self, batch: Batch, sent: float) -> None:
+        """Record that all current subscribers get a message with the retain flag."""
+        self._mark_seen(batch, sent)
+        self._last_words.pop(hash(batch.topic), None)
+
+    def note_published(self, batch: Batch, publisher: UUID, sent: float) -> None:
+        """Record that a message with the retain flag has come from the mesh, and was routed."""
+        topic = batch.topic
+        self.note_retained(batch, sent)
+        known = self._messages.get(topic)
+        is_from_owner = known is not None and known.owner == publisher
+        if is_from_owner or self._messages.known_at(topic) <= sent:
+            return
+        # It has arrived after a newer one from elsewhere, as happens after a partition.
+        if not self._overtaken:
+            asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._correct_order)
+        self._overtaken.add(topic)
+
+    def _correct_order(self) -> None:
+        """Repeat the newest retained messages where subscribers would otherwise be left with older ones."""
+        overtaken = self._overtaken
+        self._overtaken = set()
+        for topic in overtaken:
+            known = self._messages.get(topic)
+            at = self._messages.known_at(topic)
+            batch = known.batch if known else Batch(topic, [b""], 1, retain=True)
+            seen = self._seen.get(hash(topic))
+            has_yielded_to_program = known is None and self._reversals.get(topic) is not None
+            if seen is None or seen.sent >= at or has_yielded_to_program:
+                continue  # Nothing shows that subscribers were left with an older message.
+            if seen.payload_hash != hash(batch.payloads[0]):
+                self.correct(batch, at)
+        self._write()
+
+    def _mark_seen(self, batch: Batch, sent: float) -> None:
+        """Record that all current subscribers have received a retained value."""
+        self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), sent, time.perf_counter())
+
+    # -- last words and wills
+
+    def note_last_words(self, batch: Batch, will: TopicMessage[Any]) -> None:
+        """Record that the last words of a program were routed."""
+        self._mark_seen(batch, will.sent)
+        self._remember_last_words(will)
+
+    def _remember_last_words(self, will: TopicMessage[Any]) -> None:
+        mark = encode_properties({current.LAST_WORDS: all_properties(will)[current.LAST_WORDS][:64]})
+        self._last_words[hash(will.topic)] = replace(will, topic="", data=b"", _properties=mark)
+
+    def has_routed_last_words(self, topic: str) -> bool:
+        """Whether subscribers have got last words on a topic, and no value since."""
+        return hash(topic) in self._last_words
+
+    def repeat_will(self, will: TopicMessage[Any]) -> None:
+        """Repeat a retained will that is current, if subscribers have got the last words of another node after it."""
+        known = self._messages.get(will.topic)
+        seen = self._seen.get(hash(will.topic))
+        if known is None or known.presumed_dead is None or seen is None:
+            return
+        is_retained = known.presumed_dead.hex == current.author_of(will)
+        if is_retained and seen.sent < will.sent and seen.payload_hash != hash(known.batch.payloads[0]):
+            self._router.correct(known.batch.copy(), seen.until)
+            self._mark_seen(known.batch, will.sent)
+
+    def expect_will(self, will: Batch, at: float) -> None:
+        """See to it that subscribers get a presumed will, which usually reaches them as last words."""
+        topic = will.topic
+        seen = self._seen.get(hash(topic))
+        was_routed = seen is not None and seen.payload_hash == hash(will.payloads[0])
+        self._mark_seen(will, at)
+        if not was_routed and self._router.has_subscribers(topic):
+            # The last words may still arrive, so subscribers get this copy only if they have not after a delay.
+            loop = asyncio.get_running_loop()
+            loop.call_later(_CORRECTION_DELAY, self._route_missed_will, will, self._seen[hash(topic)])
+
+    def _route_missed_will(self, will: Batch, presumed: _Seen) -> None:
+        """Send a will whose last words have not come, because a new subscription had not reached its broker yet."""
+        is_current = self._messages.known_at(will.topic) == presumed.sent
+        # Routing the last words would have replaced the entry.
+        if is_current and self._seen.get(hash(will.topic)) is presumed:
+            self.correct(will, presumed.sent)
+            self._write()
+
+    def repeat_after_last_words(self, topic: str) -> None:
+        """Route a topic's message again, once subscribers have got the last words of a lost broker."""
+        asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_again, topic)
+
+    def _route_again(self, topic: str) -> None:
+        known = self._messages.get(topic)
+        if known is not None:
+            self._router.route(known.batch.copy())
+            self._write()
+
+
+def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> bool:
+    """Whether those who got last words need a value although it is older, because they have proved false."""
+    if rank(value.sent) > will.sent:
+        return False
+    running = () if value.stored else (value.sender.uuid,)
+    return is_peer(will.publisher.uuid) or current.current_of([will, value], running) is value

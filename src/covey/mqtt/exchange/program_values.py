@@ -1,0 +1,177 @@
+"""Lets the values, deletions and last words of programs change retained messages.
+
+They come from the programs themselves or from keepers, and no broker makes a statement about them until it has applied
+them here.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Any
+from uuid import UUID
+
+from covey.mesh.topics import current
+from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.mesh.topics.properties import RETAINED
+from covey.mesh.values.json_values import to_payload
+
+from ..protocol.properties import batch_from_mesh
+from .context import Context
+from .deliveries import Deliveries
+from .ownership import Ownership
+from .predecessors import Predecessor
+from .presumed_wills import PresumedWills
+from .ranking import Ranking, is_kept_by_broker
+from .retained import HALF_TICK, UNKNOWN_DATE, Dating
+from .retained_dates import margin_for
+from .reversals import Replaced
+from .statements import Retained
+
+
+class ProgramValues:
+    """Replaces retained messages by newer values from the mesh, and restores them if those are withdrawn."""
+
+    def __init__(
+        self,
+        context: Context,
+        deliveries: Deliveries,
+        ranking: Ranking,
+        ownership: Ownership,
+        presumed_wills: PresumedWills,
+    ) -> None:
+        self._uuid = context.uuid
+        self._brokers = context.brokers
+        self._messages = context.messages
+        self._dates = context.dates
+        self._reversals = context.reversals
+        self._mesh = context.mesh
+        self._deliveries = deliveries
+        self._ranking = ranking
+        self._ownership = ownership
+        self._presumed_wills = presumed_wills
+
+    def learn(self, value: TopicMessage[Any]) -> None:
+        """Apply a deletion or a will from the mesh that other brokers do not tell, so that it outlasts its holder."""
+        self._dates.follow_clock()
+        if value.sender.uuid in self._brokers and not value.stored:
+            self._follow_owner(value)
+            return
+        self._ranking.correct_rank(value)
+        if not value.sent and is_kept_by_broker(value):
+            return  # Only the statements of its broker can order it.
+        if current.is_deletion(value):
+            self._learn_deletion(value)
+        elif value.stored and current.is_last_words(value):
+            self._presumed_wills.learn_will(value)
+
+    def _follow_owner(self, value: TopicMessage[Any]) -> None:
+        """Take over the date with which another broker keeps a message, if that broker has corrected it."""
+        known = self._messages.get(value.topic)
+        if known is None or known.owner != value.sender.uuid or known.batch.payloads[0] != value.data:
+            return
+        if not value.sent or value.sent <= self._dates.rank_of(known) + current.SAME_TIME:
+            return
+        self._dates.postpone(value.topic, value.sent)
+        self._deliveries.offer_redated(known.batch, value.sent)
+
+    def _learn_deletion(self, deletion: TopicMessage[Any]) -> None:
+        topic = deletion.topic
+        is_known = deletion.sent < self._messages.deleted.get(topic, -math.inf) + current.SAME_TIME
+        if is_known or self._ranking.supersedes(deletion):
+            return
+        sent = min(deletion.sent, time.time()) or UNKNOWN_DATE
+        at = max(sent, self._messages.known_at(topic) + 2 * HALF_TICK)
+        self._ownership.clear(topic, at, sent)
+        self._brokers.broadcast(Retained.tombstone(topic, at, sent))
+        self._messages.predecessors.replace_pending(topic, sent)
+        self._messages.predecessors.add(topic, Predecessor.of_value(deletion))
+        if deletion.stored:  # Subscribers get any other deletion as it is published.
+            self._deliveries.offer_deletion(topic, sent)
+
+    def yield_to(self, value: TopicMessage[Any]) -> None:
+        """Let the current value of a topic in the mesh replace an older retained message.
+
+        The value is retained instead if it is meant to outlast its publisher. Any other vanishes with its publisher.
+        """
+        topic = value.topic
+        if is_kept_by_broker(value):
+            return  # Its broker tells this one, even if they have not met yet.
+        self._messages.predecessors.note_pending(topic, Predecessor.of_value(value), value.sent)
+        if current.is_presumed(value):
+            self._reversals.note_death(topic, value.publisher.uuid)
+        if self._messages.get(topic) is None or current.is_deletion(value):
+            return
+        self._dates.follow_clock()
+        known = self._messages.get(topic)
+        assert known is not None
+        batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
+        is_copy = batch.payloads[0] == known.batch.payloads[0]
+        is_from_retain = RETAINED in all_properties(value)
+        # A program may correct a client's message at once. A broker's copy is dated early, and needs the margin.
+        is_correction = is_from_retain and not is_copy and not known.dating.origin
+        margin = 0.0 if is_correction else margin_for(is_copy=is_copy)
+        ours = self._ranking.as_value(known)
+        is_later = current.sent_of(value) > current.rank(current.sent_of(ours)) + margin * 1e9
+        # A will is dated when the death was noticed, so an earlier value can be its successor.
+        may_be_successor = known.presumed_dead is not None and not current.is_last_words(value)
+        # Brokers settle the wills of their clients among themselves.
+        is_client_will = current.is_last_words(value) and current.MQTT_RETAIN in all_properties(value)
+        # The owner of the message may know the date that this broker lacks.
+        is_for_owner = value.kept and known.owner != self._uuid and known.dating.sent == UNKNOWN_DATE
+        is_left_to_others = is_client_will or is_for_owner
+        may_outrank = is_later or may_be_successor
+        if not may_outrank or is_left_to_others or self._ranking.supersedes(value):
+            return
+
+        outlasts = (value.stored or is_from_retain) and not current.is_presumed(value)
+        has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
+        at = math.nextafter(known.at, math.inf)  # Every change by a client is later.
+        predecessors = self._messages.predecessors.encode(topic)
+        if known.presumed_dead is not None:
+            # The value also replaces the message before the will, which a file may still have.
+            at += HALF_TICK
+            if known.owner == self._uuid:  # Keepers must not fall back on a will that may yet prove false.
+                self._ownership.forget(topic)
+        if outlasts and has_content and self._messages.has_room(batch):
+            batch.retain = True
+            sent = min(value.sent, time.time()) - current.COPY_LAG
+            at = max(at, sent)
+            original = Predecessor.of_value(value)
+            dating = Dating(sent, origin=original.origin / 1e9)
+            self._brokers.broadcast(Retained.repeating(self._ownership.take_over(batch, at, dating, None)))
+            self._messages.predecessors.add(topic, original)
+        else:
+            self._ownership.clear(topic, at, 0.0)
+            self._brokers.broadcast(Retained.tombstone(topic, at))
+        self._reversals.remember(topic, Replaced(known, value.publisher.uuid, at, predecessors))
+
+    def withdraw(self, topic: str, author: UUID) -> None:
+        """Bring back the message that a program has replaced, because it has forgotten the topic or is not dead."""
+        self._reversals.withdraw_death(topic, author)
+        self._messages.predecessors.withdraw_death(topic, author)
+        self._ranking.withdraw_succession(topic, author)
+        replaced = self._reversals.take(topic, author)
+        if replaced is None:
+            return
+        message = replaced.message
+        is_unchanged = self._messages.known_at(topic) == replaced.at
+        if not is_unchanged or message.ends <= time.monotonic() or not self._messages.has_room(message.batch):
+            return
+        at = math.nextafter(replaced.at, math.inf)
+        self._messages.remove(topic)
+        self._messages.predecessors.restore(topic, replaced.predecessors)
+        displaced = message.displaced
+        if displaced is not None:  # The will must displace it again, in case its broker returns.
+            self._messages.put(displaced.batch, at + HALF_TICK, displaced.owner, dating=displaced.dating)
+        self._ownership.adopt(message._replace(at=at))
+
+    def withdraw_false_deaths(self) -> None:
+        """Undo the last words and wills whose authors have returned."""
+        deaths = self._reversals.deaths()
+        if not deaths:
+            return
+        peers = self._mesh.peers()
+        for topic, author in deaths:
+            if author in peers:
+                self.withdraw(topic, author)

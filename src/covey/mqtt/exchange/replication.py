@@ -1,0 +1,230 @@
+"""Applies the statements of other brokers about retained messages.
+
+The statement with the latest time wins. Where a broker knows that this gives the wrong order, it *outranks* the
+statement: it states its own message again, with a still later time.
+"""
+
+from __future__ import annotations
+
+import math
+from uuid import UUID
+
+from covey.mesh.topics import current
+
+from ..protocol.messages import Batch
+from ..protocol.properties import is_well_formed
+from .context import Context
+from .deliveries import Deliveries
+from .ownership import Ownership
+from .predecessors import Predecessor
+from .ranking import Ranking
+from .retained import HALF_TICK, NO_ROOM, UNKNOWN_DATE, Dating, RetainedMessage
+from .statements import Retained
+
+_MAX_DATE_ERROR = 10**9
+"""Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
+their own change for the newer one."""
+
+
+class Replication:
+    """Decides between another broker's change and the known state of its topic."""
+
+    def __init__(
+        self, context: Context, deliveries: Deliveries, ranking: Ranking, ownership: Ownership
+    ) -> None:
+        self._uuid = context.uuid
+        self._brokers = context.brokers
+        self._messages = context.messages
+        self._dates = context.dates
+        self._router = context.router
+        self._mesh = context.mesh
+        self._accounts = context.accounts
+        self._wills = context.wills
+        self._deliveries = deliveries
+        self._ranking = ranking
+        self._ownership = ownership
+
+    def is_acceptable(self, change: Retained) -> bool:
+        """Whether a statement is well-formed, and does not take a broker for dead that is known to be alive."""
+        is_false_will = change.presumed_dead == self._uuid or change.presumed_dead in self._brokers
+        return not is_false_will and is_well_formed(change.batch())
+
+    def outrank_late_will(self, change: Retained) -> Batch | None:
+        """If a statement is the will of a client that has moved here since, return the message to publish again.
+
+        A broker that was stalled or cut off publishes such wills. The repeated message then outranks the will.
+        """
+        if not change.will_of:
+            return None
+        location, since = self._wills.location_of(change.will_of)
+        known = self._messages.get(change.topic)
+        if location != self._uuid:  # The client has not moved here.
+            return None
+        if known is None or known.owner != self._uuid:  # This broker has no message to defend.
+            return None
+        if known.at < since:  # The message is from before the client came.
+            return None
+        if known.at >= change.at:  # The will loses anyway.
+            return None
+        # With the will's time on record, the repeated message gets a later one even if this clock is behind.
+        self._messages.put(known.batch, change.at, self._uuid, dating=known.dating, is_own=True)
+        return known.batch.copy()
+
+    def outrank_yield(self, change: Retained) -> bool:
+        """Restate a message that a broker has given up before it met this one, if this one knew better.
+
+        The other broker had not seen that the last words to which it yielded were replaced. Keepers have taken the
+        message in their place, so the topic would be left with neither. Returns whether the change has lost.
+        """
+        known = self._messages.get(change.topic)
+        if known is None or change.yielded_to is None:
+            return False
+        is_this_message = known.at < change.at <= known.at + HALF_TICK
+        was_defended = self._ranking.succeeded_author(change.topic) == change.yielded_to
+        if not (is_this_message and was_defended):
+            return False
+        self._ownership.adopt(known._replace(at=math.nextafter(change.at, math.inf)))
+        return True
+
+    def outrank_older(self, change: Retained, broker: UUID, dating: Dating) -> bool:
+        """If a repeated change is older than the known one but has the later `at`, restate the known one after it.
+
+        That happens if their brokers were apart, and one's clock is ahead, or if the known one is a presumed will whose
+        holder had missed the message that it replaces. Returns whether the change has lost.
+        """
+        self._dates.follow_clock()
+        topic = change.topic
+        if not change.is_repeated or change.at <= self._messages.known_at(topic):
+            return False
+        known = self._messages.get(topic)
+        if change.presumed_dead is not None:
+            return False
+        if known is not None and known.presumed_dead is not None:
+            # A presumed will must yield to its broker, whatever its date.
+            return broker != known.presumed_dead and self._outrank_with_will(known, change, dating)
+        sent = self._messages.sent_of(topic)
+        if not sent or not dating.sent:  # A tombstone that binds only brokers has no date.
+            return False
+        is_older = current.rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < current.rank(int(sent * 1e9))
+        # Otherwise the sender's clock was behind, and `at` shows that the change was made to replace the known one.
+        seems_newer = (change.dating(shift=0.0).sent - sent) * 1e9 > _MAX_DATE_ERROR
+        if dating.sent == UNKNOWN_DATE:  # Then `at` decides, unless only the sender's is from the future.
+            seems_newer = self._messages.known_at(topic) * 1e9 <= current.future_begins() < change.at * 1e9
+        if not (is_older and seems_newer):
+            return False
+        at = change.at + 2 * HALF_TICK
+        if known is None:
+            self._ownership.clear(topic, at, sent)
+            self._brokers.broadcast(Retained.tombstone(topic, at, sent))
+        else:
+            self._ownership.adopt(known._replace(at=at))
+        return True
+
+    def _outrank_with_will(self, will: RetainedMessage, change: Retained, dating: Dating) -> bool:
+        """Let a presumed will replace a change from before its broker fell silent; return whether it does."""
+        is_replaced_already = change.at <= will.at + HALF_TICK
+        if is_replaced_already or not dating.sent:
+            return False
+        # A broker whose clock is behind replaces the will with the next possible `at`, which is no date. If the will
+        # has replaced another, the message from before both has that `at` too.
+        has_next_at = change.at <= will.at + 2 * HALF_TICK
+        origin = change.origin or change.at
+        if has_next_at and not self._messages.predecessors.has_message(change.topic, origin, change.payload):
+            return False
+        # Without present dates, the recorded ones are still comparable.
+        has_dates = dating.sent != UNKNOWN_DATE and self._dates.rank_of(will) != -math.inf
+        changed_at = dating.sent if has_dates else change.at
+        will_dating = self._dates.present_dating(change.topic, will.dating) if has_dates else will.dating
+        if changed_at >= will_dating.silent_since:
+            return False
+        self._ownership.adopt(will._replace(at=change.at - HALF_TICK))
+        return True
+
+    def merge(self, change: Retained, broker: UUID, published: float, dating: Dating) -> bool:
+        """Apply another broker's change to a retained message; return False if something that outranks it is known.
+
+        Args:
+            change: an acceptable statement.
+            broker: its sender, which keeps the message in the mesh.
+            published: subscriptions older than this, by `time.perf_counter`, get the message through the ingress. It is
+                minus infinity if none do.
+            dating: the dates of the change.
+        """
+        topic = change.topic
+        known = self._messages.get(topic)
+        known_at = self._messages.known_at(topic)
+        was_presumed = known is not None and known.presumed_dead is not None
+        is_presumed = change.presumed_dead is not None
+
+        # A presumed will is slightly older than the state that it replaces; see `presumed_wills.py`.
+        head_start = HALF_TICK if is_presumed else 0.0
+        if change.at < known_at - head_start:
+            return False
+        # Only the broker that was taken for dead can refute its will with the message or tombstone that the will has
+        # replaced. Any other has that from a file.
+        is_replaced_state = known_at == change.at - HALF_TICK
+        if is_replaced_state and known is not None and known.presumed_dead not in (None, broker):
+            return False
+        is_same_change = change.at == known_at
+        if is_same_change:
+            if known is None or known.owner == broker:  # The statement repeats what is known.
+                return True
+            # If two brokers keep the same message, the one with the smaller uuid wins.
+            if known.owner < broker and self._ownership.is_present(known.owner):
+                return False
+            if dating.sent == UNKNOWN_DATE:
+                dating = known.dating
+
+        batch = change.batch()
+        # The sender is the owner from now on, so this broker's value must leave the mesh.
+        if known is not None and known.owner == self._uuid:
+            is_replaced_by_news = bool(change.payload) and not change.is_repeated
+            # Keepers must not fall back on this value when the new one expires, or on a will that has proved false.
+            if is_replaced_by_news or (was_presumed and not is_presumed):
+                self._ownership.forget(topic)
+            else:
+                self._mesh.release(topic)
+        elif topic in self._messages.deleted:
+            self._mesh.release(topic)
+        if not change.payload:
+            self._ownership.clear(topic, change.at, dating.sent)
+        elif self._messages.has_room(batch):
+            self._messages.put(batch, change.at, broker, dating=dating, presumed_dead=change.presumed_dead)
+        else:
+            # The previous message is outdated, so it must not stay in place of the one that does not fit.
+            self._messages.remove(topic)
+            self._accounts.drop(1, NO_ROOM)
+        if not is_presumed and self._messages.sent_of(topic) is not None:
+            self.record_change(change, broker, dating.sent)
+        if is_same_change:  # Only the owner has changed, which is no news to subscribers.
+            return True
+
+        refutes_will = known is not None and _refutes_will(change, broker, known)
+        comes_through_ingress = published != -math.inf
+        if refutes_will and not comes_through_ingress:
+            # Subscribers have received a false will, and nothing else will tell them.
+            self._deliveries.correct(batch, change.at)
+        elif change.origin and self._router.has_subscribers(topic):
+            # The copy may have overtaken its original, which subscribers then get as it is published.
+            self._deliveries.offer_copy_later(batch, dating.sent)
+        elif change.payload:
+            self._deliveries.offer(batch, max(change.at, known_at), published)
+        return True
+
+    def record_change(self, change: Retained, broker: UUID, sent: float) -> None:
+        """Record a change as a predecessor of the later ones, together with the program's value that it replaces."""
+        topic = change.topic
+        if not change.is_repeated:  # The date of a repeated change may be wrong.
+            self._messages.predecessors.replace_pending(topic, sent)
+        entry = Predecessor.of_message(broker, change.timestamp, change.origin or change.at, change.payload)
+        self._messages.predecessors.add(topic, entry)
+
+
+def _refutes_will(change: Retained, broker: UUID, known: RetainedMessage) -> bool:
+    """Whether a broker's change ends a presumed will, other than by yielding to a program's value."""
+    if known.presumed_dead is None or change.presumed_dead is not None:
+        return False
+    binds_only_brokers = not change.payload and change.sent == 0
+    # The tombstone with which `PresumedWills.withdraw_wills` ends a false will is earlier.
+    has_yielded = binds_only_brokers and change.at > known.at + HALF_TICK
+    return broker == known.presumed_dead or not has_yielded
