@@ -29,6 +29,7 @@ from covey.unexpected import contained, keep_running, run_until_one_ends
 
 from ..exchange.exchange import Exchange
 from ..exchange.statements import LastWill, Retained
+from ..exchange.times import Date, Instant
 from ..protocol.properties import is_well_formed
 from ..sessions.session import ClientSession
 from ..sessions.sessions import Sessions
@@ -178,7 +179,7 @@ class Cluster:
             task.cancel()
         # A broker whose certificate is no longer valid must not change retained messages through its wills.
         wills = other.wills.values() if self._trusts(other.peer) else ()
-        self._retention.presumed_wills.broker_lost(uuid, wills, last_seen or time.time())
+        self._retention.presumed_wills.broker_lost(uuid, wills, Date(last_seen or time.time()))
 
     # -- sending
 
@@ -322,7 +323,7 @@ class Cluster:
             return
         age = time.time() - statement.at - other.shift
         is_just_published = is_news and not statement.is_repeated
-        published = time.perf_counter() - age if is_just_published else -math.inf
+        published = Instant(time.perf_counter() - age if is_just_published else -math.inf)
         is_accepted = self._retention.replication.merge(statement, other.peer.uuid, published, dating)
         if is_accepted:
             return

@@ -23,7 +23,8 @@ from covey.mesh.topics.properties import encode_properties
 from ..protocol.messages import Batch
 from ..sessions.session import ClientRoute, Subscription
 from .context import Context
-from .retained_dates import rank
+from .retained_dates import as_rank
+from .times import Date, Instant, StatementTime
 
 _MAX_SEEN = 200_000
 """Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
@@ -35,16 +36,17 @@ routed again after that."""
 _CORRECTION_DELAY = 1.0
 """Seconds within which another broker's statement about a retained message follows the message. The two may travel
 separately, so an earlier correction could miss one of them."""
+_ChangeTime = Date | StatementTime
+"""When a topic has got a value. A statement time stands in for the date of a change that a broker has made."""
+_BEFORE_ALL = Instant(-math.inf)
 
 
 class _Seen(NamedTuple):
     """A topic's retained value, which all subscriptions made before `until` have received."""
 
     payload_hash: int
-    sent: float
-    """Unix time of its publication."""
-    until: float
-    """A `time.perf_counter` value."""
+    changed_at: _ChangeTime
+    until: Instant
     is_deletable: bool = True
     """False for the value of a running program, which a deletion spares."""
 
@@ -68,7 +70,7 @@ class Deliveries:
     def follow_step(self, step: float) -> None:
         """Move the recorded dates, because the clock was set forward by some seconds."""
         for key, seen in [*self._seen.items()]:
-            self._seen[key] = seen._replace(sent=seen.sent + step)
+            self._seen[key] = seen._replace(changed_at=Date(seen.changed_at + step))
 
     # -- sending values
 
@@ -80,42 +82,42 @@ class Deliveries:
             if seen is not None:
                 was_subscribed = seen.until > subscription.since
                 ours = min(message.at, self._dates.rank_of(message))
-                if was_subscribed and seen.sent >= ours:
+                if was_subscribed and seen.changed_at >= ours:
                     continue
             subscription.session.deliver(message.batch, route, is_replay=True)
             message.batch.clear_cache()
 
-    def offer(self, batch: Batch, sent: float, made_after: float = -math.inf) -> None:
+    def offer(self, batch: Batch, changed_at: _ChangeTime, made_after: Instant = _BEFORE_ALL) -> None:
         """Deliver a value from another member to the subscriptions that have not received it yet.
 
         The same value can arrive several times and by several paths.
 
         Args:
             batch: one message.
-            sent: Unix time of its publication.
-            made_after: subscriptions that are older, by `time.perf_counter`, get it as a new message instead.
+            changed_at: when it was published.
+            made_after: subscriptions that are older get it as a new message instead.
         """
         seen = self._seen.get(hash(batch.topic))
         if seen is not None:
             is_repeated = seen.payload_hash == hash(batch.payloads[0])
             # The subscriptions from before `seen.until` have this value or a newer one.
-            if is_repeated or sent < rank(seen.sent):
+            if is_repeated or changed_at < as_rank(seen.changed_at):
                 made_after = max(made_after, seen.until)
         has_subscribers = self._router.replay(batch, made_after)
         if has_subscribers:
-            self._mark_seen(batch, sent)
+            self._mark_seen(batch, changed_at)
 
     def offer_kept(self, batch: Batch, value: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> None:
         """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""
         key = hash(value.topic)
         will = self._last_words.get(key)
-        sent = rank(value.sent)
+        sent = as_rank(Date(value.sent))
         if not value.data:  # MQTT cannot retain it, but it still hides older messages.
             self._mark_seen(batch, sent)
         elif current.is_last_words(value):
             # Last words can outrank others that have a slightly later date.
             if will is not None and current.current_of([will, value]) is value:
-                sent = max(sent, will.sent)
+                sent = max(sent, Date(will.sent))
             self.offer(batch, sent)
             self._remember_last_words(value)
         elif will is not None and _refutes(value, will, is_peer):
@@ -128,28 +130,28 @@ class Deliveries:
         if key in self._seen and not current.is_deletable(value):
             self._seen[key] = self._seen[key]._replace(is_deletable=False)
 
-    def offer_redated(self, batch: Batch, sent: float) -> None:
+    def offer_redated(self, batch: Batch, sent: Date) -> None:
         """Deliver a message that has got a later date, if subscribers have got another value."""
         seen = self._seen.get(hash(batch.topic))
         if seen is not None and seen.payload_hash != hash(batch.payloads[0]):
             self.offer(batch, sent)
 
-    def offer_copy_later(self, batch: Batch, sent: float) -> None:
+    def offer_copy_later(self, batch: Batch, sent: Date) -> None:
         """Deliver another broker's copy of a value, unless subscribers soon get the original or a later value."""
         asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._offer_copy, batch, sent)
 
-    def _offer_copy(self, batch: Batch, sent: float) -> None:
+    def _offer_copy(self, batch: Batch, sent: Date) -> None:
         seen = self._seen.get(hash(batch.topic))
-        if seen is None or seen.sent < sent:
+        if seen is None or seen.changed_at < sent:
             self.offer(batch, sent)
             self._write()
 
-    def offer_deletion(self, topic: str, sent: float) -> None:
+    def offer_deletion(self, topic: str, sent: Date) -> None:
         """Deliver a deletion to the subscribers that have got a value which it ends."""
         seen = self._seen.get(hash(topic))
         if seen is None:
             return
-        has_deleted_value = seen.is_deletable and seen.sent < sent
+        has_deleted_value = seen.is_deletable and seen.changed_at < sent
         if not has_deleted_value or seen.payload_hash == hash(b""):
             return
         batch = Batch(topic, [b""], 1, retain=True)
@@ -158,19 +160,19 @@ class Deliveries:
                 recipient.session.deliver(part, recipient)
         self._mark_seen(batch, sent)
 
-    def correct(self, batch: Batch, at: float) -> None:
+    def correct(self, batch: Batch, changed_at: _ChangeTime) -> None:
         """Send the true state of a topic to all subscribers, because they have received a wrong one."""
         self._router.route(batch.copy())
-        self._mark_seen(batch, at)
+        self._mark_seen(batch, changed_at)
 
     # -- what subscribers have got
 
-    def note_retained(self, batch: Batch, sent: float) -> None:
+    def note_retained(self, batch: Batch, changed_at: _ChangeTime) -> None:
         """Record that all current subscribers get a message with the retain flag."""
-        self._mark_seen(batch, sent)
+        self._mark_seen(batch, changed_at)
         self._last_words.pop(hash(batch.topic), None)
 
-    def note_published(self, batch: Batch, publisher: UUID, sent: float) -> None:
+    def note_published(self, batch: Batch, publisher: UUID, sent: Date) -> None:
         """Record that a message with the retain flag has come from the mesh, and was routed."""
         topic = batch.topic
         self.note_retained(batch, sent)
@@ -193,21 +195,22 @@ class Deliveries:
             batch = known.batch if known else Batch(topic, [b""], 1, retain=True)
             seen = self._seen.get(hash(topic))
             has_yielded_to_program = known is None and self._reversals.get(topic) is not None
-            if seen is None or seen.sent >= at or has_yielded_to_program:
+            if seen is None or seen.changed_at >= at or has_yielded_to_program:
                 continue  # Nothing shows that subscribers were left with an older message.
             if seen.payload_hash != hash(batch.payloads[0]):
                 self.correct(batch, at)
         self._write()
 
-    def _mark_seen(self, batch: Batch, sent: float) -> None:
+    def _mark_seen(self, batch: Batch, changed_at: _ChangeTime) -> None:
         """Record that all current subscribers have received a retained value."""
-        self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), sent, time.perf_counter())
+        now = Instant(time.perf_counter())
+        self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), changed_at, now)
 
     # -- last words and wills
 
     def note_last_words(self, batch: Batch, will: TopicMessage[Any]) -> None:
         """Record that the last words of a program were routed."""
-        self._mark_seen(batch, will.sent)
+        self._mark_seen(batch, Date(will.sent))
         self._remember_last_words(will)
 
     def _remember_last_words(self, will: TopicMessage[Any]) -> None:
@@ -225,11 +228,11 @@ class Deliveries:
         if known is None or known.presumed_dead is None or seen is None:
             return
         is_retained = known.presumed_dead.hex == current.author_of(will)
-        if is_retained and seen.sent < will.sent and seen.payload_hash != hash(known.batch.payloads[0]):
+        if is_retained and seen.changed_at < will.sent and seen.payload_hash != hash(known.batch.payloads[0]):
             self._router.correct(known.batch.copy(), seen.until)
-            self._mark_seen(known.batch, will.sent)
+            self._mark_seen(known.batch, Date(will.sent))
 
-    def expect_will(self, will: Batch, at: float) -> None:
+    def expect_will(self, will: Batch, at: StatementTime) -> None:
         """See to it that subscribers get a presumed will, which usually reaches them as last words."""
         topic = will.topic
         seen = self._seen.get(hash(topic))
@@ -242,10 +245,10 @@ class Deliveries:
 
     def _route_missed_will(self, will: Batch, presumed: _Seen) -> None:
         """Send a will whose last words have not come, because a new subscription had not reached its broker yet."""
-        is_current = self._messages.known_at(will.topic) == presumed.sent
+        is_current = self._messages.known_at(will.topic) == presumed.changed_at
         # Routing the last words would have replaced the entry.
         if is_current and self._seen.get(hash(will.topic)) is presumed:
-            self.correct(will, presumed.sent)
+            self.correct(will, presumed.changed_at)
             self._write()
 
     def repeat_after_last_words(self, topic: str) -> None:
@@ -261,7 +264,7 @@ class Deliveries:
 
 def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> bool:
     """Whether those who got last words need a value although it is older, because they have proved false."""
-    if rank(value.sent) > will.sent:
+    if as_rank(Date(value.sent)) > will.sent:
         return False
     running = () if value.stored else (value.sender.uuid,)
     return is_peer(will.publisher.uuid) or current.current_of([will, value], running) is value

@@ -54,6 +54,7 @@ from ..sessions.session import ClientSession
 from .brokers import Brokers
 from .order import ClientOrder
 from .retention import Retention
+from .times import Date
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -508,7 +509,7 @@ class Ingress:
         else:
             self._router.route(batch)
         if batch.retain:
-            self._retention.deliveries.note_published(batch, publisher, head.sent)
+            self._retention.deliveries.note_published(batch, publisher, Date(head.sent))
         elif is_last_words(run[-1]):
             self._retention.deliveries.note_last_words(batch, run[-1])
 

@@ -19,6 +19,7 @@ from ..protocol.messages import Batch
 from ..protocol.properties import for_brokers, to_mesh
 from ..sessions.accounting import Accounts
 from .outbox import Outbox, continue_in_task
+from .times import Date, StatementTime, Timestamp
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -42,7 +43,7 @@ class MeshLink:
     def __init__(self, node: Node, accounts: Accounts) -> None:
         self.has_other_brokers = False
         self.drained: Callable[[], None] = lambda: None
-        self.retained_at: Callable[[str], float] = lambda _topic: time.time()
+        self.retained_at: Callable[[str], StatementTime] = lambda _topic: StatementTime(time.time())
         self.outbox = Outbox(self._failed, lambda: self.drained())
         self._node = node
         self._accounts = accounts
@@ -100,7 +101,7 @@ class MeshLink:
             topic, payloads[0], keep=batch.retain, wait=wait, encoding=encoding, properties=properties
         )
 
-    def keep(self, batch: Batch, sent: float, marks: Mapping[str, str]) -> None:
+    def keep(self, batch: Batch, sent: Date, marks: Mapping[str, str]) -> None:
         """Keep a retained message that was published earlier, without sending it to current subscribers."""
         properties = {**(to_mesh(batch) or {}), **marks, MQTT_RETAIN: "1"}
 
@@ -110,7 +111,7 @@ class MeshLink:
         self.release(batch.topic)  # Otherwise a newer value would stay.
         self.outbox.submit(work(), messages=1)
 
-    def keep_deletion(self, topic: str, sent: float, marks: Mapping[str, str]) -> None:
+    def keep_deletion(self, topic: str, sent: Date, marks: Mapping[str, str]) -> None:
         """Keep an earlier deletion, for keepers and brokers that were away."""
         self.keep(Batch(topic, [b""]), sent, {**marks, DELETED: "1"})
 
@@ -122,13 +123,13 @@ class MeshLink:
 
         self.outbox.submit(work(), memory=len(topic))
 
-    def timestamp(self) -> int:
+    def timestamp(self) -> Timestamp:
         """Return a timestamp that is later than those of all messages that this node has published."""
-        return timestamp_of(self._node)
+        return Timestamp(timestamp_of(self._node))
 
-    def earliest_date(self) -> float:
+    def earliest_date(self) -> Date:
         """Return a Unix time that is before all real ones, but still has a timestamp of its own."""
-        return time.time() - self.timestamp() / 1e9 + 1
+        return Date(time.time() - self.timestamp() / 1e9 + 1)
 
     def peers(self) -> set[UUID]:
         """Return the other members of the mesh."""

@@ -19,6 +19,7 @@ from .context import Context
 from .ranking import Ranking
 from .retained import Dating, RetainedMessage
 from .statements import LastWill, Retained
+from .times import NO_DATE, Date, StatementTime
 
 _ADOPTION_DELAY = 1.0
 """Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do
@@ -42,7 +43,7 @@ class Ownership:
     # -- changes
 
     def take_over(
-        self, batch: Batch, at: float, dating: Dating, presumed_dead: UUID | None
+        self, batch: Batch, at: StatementTime, dating: Dating, presumed_dead: UUID | None
     ) -> RetainedMessage:
         """Become the owner of a message that was published earlier."""
         dating = dating._replace(is_restored=True)
@@ -57,7 +58,7 @@ class Ownership:
         adopted = self.take_over(message.batch, message.at, message.dating, message.presumed_dead)
         self._brokers.broadcast(self._repeating(adopted))
 
-    def clear(self, topic: str, at: float, deleted_at: float) -> None:
+    def clear(self, topic: str, at: StatementTime, deleted_at: Date) -> None:
         """Apply a deletion that was published earlier; see `RetainedMessages.clear`."""
         self._messages.clear(topic, at, deleted_at)
         if topic in self._messages.deleted:
@@ -95,8 +96,8 @@ class Ownership:
         statement = Retained.repeating(message._replace(dating=dating))
         return replace(statement, timestamp=self._mesh.timestamp())
 
-    def _tombstone(self, topic: str, at: float) -> Retained:
-        deleted_at = self._messages.deleted.get(topic, 0.0)
+    def _tombstone(self, topic: str, at: StatementTime) -> Retained:
+        deleted_at = self._messages.deleted.get(topic, NO_DATE)
         tombstone = Retained.tombstone(topic, at, deleted_at and self._dates.date_of(topic, deleted_at))
         replaced = self._reversals.get(topic)
         if replaced is None or replaced.at != at:

@@ -17,6 +17,8 @@ from covey.mesh.topics import current
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.wire import MAX_TIME
 
+from .times import Date, Origin, StatementTime, Timestamp
+
 _MAX_TOPICS = 200_000
 """As many topics as can have a retained message or a tombstone."""
 _MAX_PENDING = 50_000
@@ -61,11 +63,13 @@ class Predecessor(NamedTuple):
         return cls(value.publisher.uuid.bytes, False, published, origin, _checksum(value.data), may_be_copy)
 
     @classmethod
-    def of_message(cls, broker: UUID, published: int, at: float, payload: bytes) -> Self:
+    def of_message(
+        cls, broker: UUID, published: Timestamp, origin: Origin | StatementTime, payload: bytes
+    ) -> Self:
         """Return the entry for a retained message or deletion, which a broker keeps in the mesh."""
         # A broker notes the time just before it publishes.
-        published = min(published + current.SAME_TIME_NS, MAX_TIME)
-        return cls(broker.bytes, False, published, int(at * 1e9), _checksum(payload))
+        latest = min(published + current.SAME_TIME_NS, MAX_TIME)
+        return cls(broker.bytes, False, latest, int(origin * 1e9), _checksum(payload))
 
     @classmethod
     def of_death(cls, author: UUID) -> Self:
@@ -104,7 +108,7 @@ class Predecessors:
     def _entries(self, topic: str) -> Iterator[Predecessor]:
         return map(Predecessor._make, _ENTRY.iter_unpack(self.encode(topic)))
 
-    def has_message(self, topic: str, origin: float, payload: bytes) -> bool:
+    def has_message(self, topic: str, origin: Origin | StatementTime, payload: bytes) -> bool:
         """Return whether the record has a message with this original timestamp and payload."""
         checksum = _checksum(payload)
         return any(
@@ -123,13 +127,13 @@ class Predecessors:
         self._recorded[hash(topic)] = others + packed
         self._on_change(topic)
 
-    def note_pending(self, topic: str, new: Predecessor, sent: float) -> None:
+    def note_pending(self, topic: str, new: Predecessor, sent: Date) -> None:
         """Note a value with its Unix time, although nothing may have replaced it yet."""
         packed = _DATED_ENTRY.pack(*new, sent)
         others, _ = _split(self._pending.get(hash(topic), b""), packed)
         self._pending[hash(topic)] = others + packed
 
-    def replace_pending(self, topic: str, changed_at: float) -> None:
+    def replace_pending(self, topic: str, changed_at: Date) -> None:
         """Record the pending values that are older than a change at a Unix time."""
         for *fields, sent in _DATED_ENTRY.iter_unpack(self._pending.pop(hash(topic), b"")):
             if sent < changed_at:

@@ -5,7 +5,6 @@ Such a will is only *presumed*, because the broker may be cut off with its clien
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Iterable
 from typing import Any
@@ -21,8 +20,9 @@ from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
 from .ranking import Ranking
-from .retained import HALF_TICK, NO_ROOM, Dating
+from .retained import NO_ROOM, Dating
 from .statements import Retained
+from .times import Date, StatementTime, just_after, time_of_will
 
 
 class PresumedWills:
@@ -43,7 +43,7 @@ class PresumedWills:
         self._ranking = ranking
         self._ownership = ownership
 
-    def broker_lost(self, broker: UUID, wills: Iterable[Retained], last_seen: float) -> None:
+    def broker_lost(self, broker: UUID, wills: Iterable[Retained], last_seen: Date) -> None:
         """Take over the wills and retained messages of a broker that was last heard from at a Unix time."""
         self._dates.follow_clock()
         for will in wills:
@@ -58,7 +58,7 @@ class PresumedWills:
                 self._deliveries.repeat_after_last_words(will.topic)
         self._ownership.expect_orphans()
 
-    def _presume_will(self, will: Batch, broker: UUID, last_seen: float, sent: float | None = None) -> None:
+    def _presume_will(self, will: Batch, broker: UUID, last_seen: Date, sent: Date | None = None) -> None:
         """Retain the will of a client whose broker is gone. Subscribers get it from the mesh, as last words.
 
         Among brokers it counts as slightly older than the message that it replaces, so that it never outranks what the
@@ -77,12 +77,12 @@ class PresumedWills:
             self._accounts.drop(1, NO_ROOM)
             return
 
-        replaced_at = self._messages.known_at(topic) or last_seen
-        at = replaced_at - HALF_TICK
+        replaced_at = self._messages.known_at(topic) or StatementTime(last_seen)
+        at = time_of_will(replaced_at)
         self._mesh.release(topic)
-        sent = sent or time.time()
+        sent = sent or Date(time.time())
         if known is not None:
-            last_seen = max(last_seen, self._dates.rank_of(known) + current.SAME_TIME)
+            last_seen = max(last_seen, Date(self._dates.rank_of(known) + current.SAME_TIME))
         dating = Dating(sent, min(sent, last_seen))
 
         self._messages.predecessors.note_pending(topic, Predecessor.of_death(broker), sent)
@@ -103,8 +103,9 @@ class PresumedWills:
         batch = batch_from_mesh(will, [will.data])
         if not (batch.retain and batch.will_of):
             return
-        self._deliveries.offer(batch, will.sent)
-        self._presume_will(batch, will.publisher.uuid, last_seen=will.sent, sent=will.sent)
+        sent = Date(will.sent)
+        self._deliveries.offer(batch, sent)
+        self._presume_will(batch, will.publisher.uuid, last_seen=sent, sent=sent)
         if (presumed := self._messages.get(will.topic)) is not None and presumed.presumed_dead:
             self._ownership.adopt(presumed)
 
@@ -119,9 +120,8 @@ class PresumedWills:
             if will.displaced is not None:
                 self._ownership.adopt(will.displaced)
                 self._deliveries.correct(will.displaced.batch, will.displaced.at)
-            else:
-                # The topic had no message. The earliest time that outranks the will leaves every real change newer.
-                tombstone = Retained.tombstone(topic, math.nextafter(will.at, math.inf))
+            else:  # The topic had no message.
+                tombstone = Retained.tombstone(topic, just_after(will.at))
                 self._messages.clear(topic, tombstone.at)
                 self._brokers.broadcast(tombstone)
                 self._deliveries.correct(tombstone.batch(), tombstone.at)

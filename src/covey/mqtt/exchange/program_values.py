@@ -23,10 +23,11 @@ from .ownership import Ownership
 from .predecessors import Predecessor
 from .presumed_wills import PresumedWills
 from .ranking import Ranking, is_kept_by_broker
-from .retained import HALF_TICK, UNKNOWN_DATE, Dating
+from .retained import Dating
 from .retained_dates import margin_for
 from .reversals import Replaced
 from .statements import Retained
+from .times import NO_DATE, UNKNOWN_DATE, Date, Origin, StatementTime, just_after, next_tick, time_replaced_by
 
 
 class ProgramValues:
@@ -70,18 +71,19 @@ class ProgramValues:
         known = self._messages.get(value.topic)
         if known is None or known.owner != value.sender.uuid or known.batch.payloads[0] != value.data:
             return
-        if not value.sent or value.sent <= self._dates.rank_of(known) + current.SAME_TIME:
+        sent = Date(value.sent)
+        if not sent or sent <= self._dates.rank_of(known) + current.SAME_TIME:
             return
-        self._dates.postpone(value.topic, value.sent)
-        self._deliveries.offer_redated(known.batch, value.sent)
+        self._dates.postpone(value.topic, sent)
+        self._deliveries.offer_redated(known.batch, sent)
 
     def _learn_deletion(self, deletion: TopicMessage[Any]) -> None:
         topic = deletion.topic
         is_known = deletion.sent < self._messages.deleted.get(topic, -math.inf) + current.SAME_TIME
         if is_known or self._ranking.supersedes(deletion):
             return
-        sent = min(deletion.sent, time.time()) or UNKNOWN_DATE
-        at = max(sent, self._messages.known_at(topic) + 2 * HALF_TICK)
+        sent = Date(min(deletion.sent, time.time())) or UNKNOWN_DATE
+        at = max(StatementTime(sent), next_tick(self._messages.known_at(topic)))
         self._ownership.clear(topic, at, sent)
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
         self._messages.predecessors.replace_pending(topic, sent)
@@ -97,7 +99,7 @@ class ProgramValues:
         topic = value.topic
         if is_kept_by_broker(value):
             return  # Its broker tells this one, even if they have not met yet.
-        self._messages.predecessors.note_pending(topic, Predecessor.of_value(value), value.sent)
+        self._messages.predecessors.note_pending(topic, Predecessor.of_value(value), Date(value.sent))
         if current.is_presumed(value):
             self._reversals.note_death(topic, value.publisher.uuid)
         if self._messages.get(topic) is None or current.is_deletion(value):
@@ -126,23 +128,23 @@ class ProgramValues:
 
         outlasts = (value.stored or is_from_retain) and not current.is_presumed(value)
         has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
-        at = math.nextafter(known.at, math.inf)  # Every change by a client is later.
+        at = just_after(known.at)
         predecessors = self._messages.predecessors.encode(topic)
         if known.presumed_dead is not None:
             # The value also replaces the message before the will, which a file may still have.
-            at += HALF_TICK
+            at = time_replaced_by(at)
             if known.owner == self._uuid:  # Keepers must not fall back on a will that may yet prove false.
                 self._ownership.forget(topic)
         if outlasts and has_content and self._messages.has_room(batch):
             batch.retain = True
-            sent = min(value.sent, time.time()) - current.COPY_LAG
-            at = max(at, sent)
+            sent = Date(min(value.sent, time.time()) - current.COPY_LAG)
+            at = max(at, StatementTime(sent))
             original = Predecessor.of_value(value)
-            dating = Dating(sent, origin=original.origin / 1e9)
+            dating = Dating(sent, origin=Origin(original.origin / 1e9))
             self._brokers.broadcast(Retained.repeating(self._ownership.take_over(batch, at, dating, None)))
             self._messages.predecessors.add(topic, original)
         else:
-            self._ownership.clear(topic, at, 0.0)
+            self._ownership.clear(topic, at, NO_DATE)
             self._brokers.broadcast(Retained.tombstone(topic, at))
         self._reversals.remember(topic, Replaced(known, value.publisher.uuid, at, predecessors))
 
@@ -158,12 +160,14 @@ class ProgramValues:
         is_unchanged = self._messages.known_at(topic) == replaced.at
         if not is_unchanged or message.ends <= time.monotonic() or not self._messages.has_room(message.batch):
             return
-        at = math.nextafter(replaced.at, math.inf)
+        at = just_after(replaced.at)
         self._messages.remove(topic)
         self._messages.predecessors.restore(topic, replaced.predecessors)
         displaced = message.displaced
         if displaced is not None:  # The will must displace it again, in case its broker returns.
-            self._messages.put(displaced.batch, at + HALF_TICK, displaced.owner, dating=displaced.dating)
+            self._messages.put(
+                displaced.batch, time_replaced_by(at), displaced.owner, dating=displaced.dating
+            )
         self._ownership.adopt(message._replace(at=at))
 
     def withdraw_false_deaths(self) -> None:

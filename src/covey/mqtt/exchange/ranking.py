@@ -19,8 +19,9 @@ from covey.mesh.values.json_values import to_payload
 
 from .context import Context
 from .predecessors import Predecessor
-from .retained import MAX_RETAINED, UNKNOWN_DATE, Dating, RetainedMessage
+from .retained import MAX_RETAINED, Dating, RetainedMessage
 from .reversals import MAX_DEATHS
+from .times import NO_DATE, UNKNOWN_DATE, Date, StatementTime
 
 _REVISION_STEP = 0.001
 """Seconds by which a message is dated later when only its marks change, so that keepers take it for a new one."""
@@ -31,8 +32,8 @@ class _Succession(NamedTuple):
     """The dead node whose last words on a topic others still hold, although they were replaced here."""
 
     author: UUID | None = None
-    until: float = 0.0
-    """A Unix time just after its last sign of life, as those last words have it."""
+    until: Date = NO_DATE
+    """Just after its last sign of life, as those last words have it."""
     revision: int = 0
     """How often that has changed."""
     inference: str = ""
@@ -55,7 +56,7 @@ class Ranking:
     def follow_step(self, step: float) -> None:
         """Keep the restored messages with their new dates, because the clock was set forward by some seconds."""
         for topic, succession in [*self._succeeded.items()]:
-            self._succeeded[topic] = succession._replace(until=succession.until + step)
+            self._succeeded[topic] = succession._replace(until=Date(succession.until + step))
         self._reranked.update(dict.fromkeys(self._dates.topics_from_file()))
         self.keep_restored()
 
@@ -78,7 +79,7 @@ class Ranking:
         for topic in self._messages.deleted:
             self.keep_deletion(topic)
 
-    def _date_in_mesh(self, topic: str, sent: float) -> tuple[float, dict[str, str]]:
+    def _date_in_mesh(self, topic: str, sent: Date) -> tuple[Date, dict[str, str]]:
         """Return the date with which to keep a message or deletion, and the marks that qualify that date."""
         date = self._dates.date_of(topic, sent)
         timestamp = self._timestamp_of(topic, sent)
@@ -86,12 +87,12 @@ class Ranking:
         lead = self._succeeded.get(topic, _Succession()).revision * _REVISION_STEP
         if date == UNKNOWN_DATE:
             # Readers take a corrected date only if it is later, and in 1970 that one may be negative.
-            return self._mesh.earliest_date() + lead, marks | current.age_unknown_mark(timestamp)
+            return Date(self._mesh.earliest_date() + lead), marks | current.age_unknown_mark(timestamp)
         if abs(timestamp - date) >= current.SAME_TIME:
             marks |= current.origin_mark(timestamp)
-        return date + lead, marks
+        return Date(date + lead), marks
 
-    def _timestamp_of(self, topic: str, sent: float) -> float:
+    def _timestamp_of(self, topic: str, sent: Date) -> Date | StatementTime:
         """Return what identifies a topic's message or deletion, and ranks it among other values of unknown age.
 
         Each broker has recorded a message's date by its own clock, whereas `at` is the same at all of them.
@@ -193,7 +194,7 @@ class Ranking:
         earlier = self._succeeded.get(will.topic, _Succession())
         if earlier.author == author and inference in ("", earlier.inference):
             return False
-        self._set_succeeded(will.topic, author, silent_since / 1e9 + current.COPY_LAG, inference)
+        self._set_succeeded(will.topic, author, Date(silent_since / 1e9 + current.COPY_LAG), inference)
         return True
 
     def succeeded_author(self, topic: str) -> UUID | None:
@@ -210,12 +211,12 @@ class Ranking:
             self._mesh.repeat(topic)
 
     def _set_succeeded(
-        self, topic: str, author: UUID | None, until: float = 0.0, inference: str = ""
+        self, topic: str, author: UUID | None, until: Date = NO_DATE, inference: str = ""
     ) -> None:
         revision = self._succeeded.get(topic, _Succession()).revision
         self._succeeded[topic] = _Succession(author, until, revision + 1, inference)
 
-    def _succession_mark(self, topic: str, date: float) -> dict[str, str]:
+    def _succession_mark(self, topic: str, date: Date) -> dict[str, str]:
         author, until, *_ = self._succeeded.get(topic, _Succession())
         if author is None or author not in self._messages.predecessors.dead_authors(topic):
             return {}

@@ -18,8 +18,18 @@ from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
 from .ranking import Ranking
-from .retained import HALF_TICK, NO_ROOM, UNKNOWN_DATE, Dating, RetainedMessage
+from .retained import NO_ROOM, Dating, RetainedMessage
 from .statements import Retained
+from .times import (
+    UNKNOWN_DATE,
+    Date,
+    Instant,
+    is_amendment,
+    just_after,
+    next_tick,
+    time_of_will,
+    time_replaced_by,
+)
 
 _MAX_DATE_ERROR = 10**9
 """Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
@@ -79,11 +89,11 @@ class Replication:
         known = self._messages.get(change.topic)
         if known is None or change.yielded_to is None:
             return False
-        is_this_message = known.at < change.at <= known.at + HALF_TICK
+        is_this_message = is_amendment(change.at, of=known.at)
         was_defended = self._ranking.succeeded_author(change.topic) == change.yielded_to
         if not (is_this_message and was_defended):
             return False
-        self._ownership.adopt(known._replace(at=math.nextafter(change.at, math.inf)))
+        self._ownership.adopt(known._replace(at=just_after(change.at)))
         return True
 
     def outrank_older(self, change: Retained, broker: UUID, dating: Dating) -> bool:
@@ -112,7 +122,7 @@ class Replication:
             seems_newer = self._messages.known_at(topic) * 1e9 <= current.future_begins() < change.at * 1e9
         if not (is_older and seems_newer):
             return False
-        at = change.at + 2 * HALF_TICK
+        at = next_tick(change.at)
         if known is None:
             self._ownership.clear(topic, at, sent)
             self._brokers.broadcast(Retained.tombstone(topic, at, sent))
@@ -122,12 +132,12 @@ class Replication:
 
     def _outrank_with_will(self, will: RetainedMessage, change: Retained, dating: Dating) -> bool:
         """Let a presumed will replace a change from before its broker fell silent; return whether it does."""
-        is_replaced_already = change.at <= will.at + HALF_TICK
+        is_replaced_already = change.at <= time_replaced_by(will.at)
         if is_replaced_already or not dating.sent:
             return False
         # A broker whose clock is behind replaces the will with the next possible `at`, which is no date. If the will
         # has replaced another, the message from before both has that `at` too.
-        has_next_at = change.at <= will.at + 2 * HALF_TICK
+        has_next_at = change.at <= next_tick(will.at)
         origin = change.origin or change.at
         if has_next_at and not self._messages.predecessors.has_message(change.topic, origin, change.payload):
             return False
@@ -137,17 +147,16 @@ class Replication:
         will_dating = self._dates.present_dating(change.topic, will.dating) if has_dates else will.dating
         if changed_at >= will_dating.silent_since:
             return False
-        self._ownership.adopt(will._replace(at=change.at - HALF_TICK))
+        self._ownership.adopt(will._replace(at=time_of_will(change.at)))
         return True
 
-    def merge(self, change: Retained, broker: UUID, published: float, dating: Dating) -> bool:
+    def merge(self, change: Retained, broker: UUID, published: Instant, dating: Dating) -> bool:
         """Apply another broker's change to a retained message; return False if something that outranks it is known.
 
         Args:
             change: an acceptable statement.
             broker: its sender, which keeps the message in the mesh.
-            published: subscriptions older than this, by `time.perf_counter`, get the message through the ingress. It is
-                minus infinity if none do.
+            published: subscriptions older than this get the message through the ingress; minus infinity if none do.
             dating: the dates of the change.
         """
         topic = change.topic
@@ -156,13 +165,12 @@ class Replication:
         was_presumed = known is not None and known.presumed_dead is not None
         is_presumed = change.presumed_dead is not None
 
-        # A presumed will is slightly older than the state that it replaces; see `presumed_wills.py`.
-        head_start = HALF_TICK if is_presumed else 0.0
-        if change.at < known_at - head_start:
+        earliest_at = time_of_will(known_at) if is_presumed else known_at
+        if change.at < earliest_at:
             return False
         # Only the broker that was taken for dead can refute its will with the message or tombstone that the will has
         # replaced. Any other has that from a file.
-        is_replaced_state = known_at == change.at - HALF_TICK
+        is_replaced_state = known_at == time_of_will(change.at)
         if is_replaced_state and known is not None and known.presumed_dead not in (None, broker):
             return False
         is_same_change = change.at == known_at
@@ -211,7 +219,7 @@ class Replication:
             self._deliveries.offer(batch, max(change.at, known_at), published)
         return True
 
-    def record_change(self, change: Retained, broker: UUID, sent: float) -> None:
+    def record_change(self, change: Retained, broker: UUID, sent: Date) -> None:
         """Record a change as a predecessor of the later ones, together with the program's value that it replaces."""
         topic = change.topic
         if not change.is_repeated:  # The date of a repeated change may be wrong.
@@ -224,7 +232,7 @@ def _refutes_will(change: Retained, broker: UUID, known: RetainedMessage) -> boo
     """Whether a broker's change ends a presumed will, other than by yielding to a program's value."""
     if known.presumed_dead is None or change.presumed_dead is not None:
         return False
-    binds_only_brokers = not change.payload and change.sent == 0
+    binds_only_brokers = not change.payload and change.sent == 0.0
     # The tombstone with which `PresumedWills.withdraw_wills` ends a false will is earlier.
-    has_yielded = binds_only_brokers and change.at > known.at + HALF_TICK
+    has_yielded = binds_only_brokers and change.at > time_replaced_by(known.at)
     return broker == known.presumed_dead or not has_yielded

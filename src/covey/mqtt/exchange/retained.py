@@ -12,6 +12,7 @@ from uuid import UUID
 from ..protocol.filters import LevelTree
 from ..protocol.messages import Batch, text_size
 from .predecessors import Predecessors
+from .times import NO_DATE, NO_ORIGIN, Date, Deadline, Origin, StatementTime, moved, next_tick
 
 MAX_RETAINED = 100_000
 """Maximum number of topics with a retained message. Each is a kept value of the broker's node, and a subscription's
@@ -26,10 +27,6 @@ _TOPIC_COPIES = 6
 """How many copies of the topic the broker and its node hold."""
 _CONTENT_COPIES = 2
 """The same for the payload and the properties."""
-HALF_TICK = 5e-7
-"""Half the minimum interval between two changes to a topic, in seconds."""
-UNKNOWN_DATE = 1.0
-"""Stands for a date that a broker does not know, or cannot tell because it is before 1970 by its clock."""
 NO_ROOM = "there is no room for the retained messages of another broker"
 TOMBSTONE_LIFETIME = 86400.0
 """Seconds for which a cleared topic is remembered, so that a returning broker does not resurrect its message."""
@@ -42,12 +39,12 @@ class Dating(NamedTuple):
     where it contradicts these dates (`Replication.outrank_older`).
     """
 
-    sent: float
-    silent_since: float = 0.0
+    sent: Date
+    silent_since: Date = NO_DATE
     """For a presumed will, when its broker was last heard."""
     is_restored: bool = False
     """Whether its owner has it from a file or from another broker."""
-    origin: float = 0.0
+    origin: Origin = NO_ORIGIN
     """For a copy of a value from the mesh, the timestamp of the original, which identifies it whatever the clocks."""
 
     def moved(self, seconds: float) -> Dating:
@@ -55,21 +52,16 @@ class Dating(NamedTuple):
         return self._replace(sent=moved(self.sent, seconds), silent_since=moved(self.silent_since, seconds))
 
 
-def moved(date: float, seconds: float) -> float:
-    """Return a date by a clock that is some seconds ahead. The values that stand for none or an unknown one stay."""
-    return date if date in (0.0, UNKNOWN_DATE) else date + seconds
-
-
 class RetainedMessage(NamedTuple):
     """A message, and when it was retained."""
 
     batch: Batch
-    at: float
+    at: StatementTime
     """From `RetainedMessages.now`."""
     owner: UUID
     """The broker that keeps it in the mesh."""
-    ends: float
-    """Monotonic time after which it is deleted; infinite for never."""
+    ends: Deadline
+    """Infinite for never."""
     dating: Dating
     presumed_dead: UUID | None = None
     """For the will of a client whose broker is unreachable, that broker. The client may still be connected there."""
@@ -86,7 +78,7 @@ class RestoredMessage(NamedTuple):
     """What a file holds of a `RetainedMessage` or a tombstone."""
 
     batch: Batch
-    at: float
+    at: StatementTime
     dating: Dating
     presumed_dead: UUID | None
 
@@ -109,8 +101,8 @@ class RetainedMessages:
         self, lifetime: float = math.inf, on_evicted: Callable[[str], None] = lambda _topic: None
     ) -> None:
         self._on_evicted = on_evicted
-        self.deleted: dict[str, float] = {}
-        self.cleared: OrderedDict[str, float] = OrderedDict()
+        self.deleted: dict[str, Date] = {}
+        self.cleared: OrderedDict[str, StatementTime] = OrderedDict()
         self.changed: set[str] | None = None
         self.predecessors = Predecessors(self._note_change)
         self._lifetime = lifetime
@@ -132,24 +124,24 @@ class RetainedMessages:
         """Return all messages."""
         return self._by_topic.values()
 
-    def sent_of(self, topic: str) -> float | None:
+    def sent_of(self, topic: str) -> Date | None:
         """Return the recorded date of a topic's message or deletion; None if it has neither."""
         known = self._by_topic.get(topic)
         return self.deleted.get(topic) if known is None else known.dating.sent
 
-    def known_at(self, topic: str) -> float:
+    def known_at(self, topic: str) -> StatementTime:
         """Return when a topic got its message, or was cleared; 0 if nothing is known of it."""
         known = self._by_topic.get(topic)
-        return known.at if known is not None else self.cleared.get(topic, 0.0)
+        return known.at if known is not None else self.cleared.get(topic, StatementTime(0.0))
 
-    def now(self, topic: str) -> float:
+    def now(self, topic: str) -> StatementTime:
         """Return the Unix time, advanced if necessary past all known changes to a topic.
 
         This makes all brokers agree on the order of changes, even if their clocks differ.
         """
-        return max(time.time(), self.known_at(topic) + 2 * HALF_TICK)
+        return max(StatementTime(time.time()), next_tick(self.known_at(topic)))
 
-    def clear(self, topic: str, at: float, deleted_at: float = 0.0) -> None:
+    def clear(self, topic: str, at: StatementTime, deleted_at: Date = NO_DATE) -> None:
         """Delete the message of a topic, and leave a tombstone. Without `deleted_at`, that binds only brokers."""
         self._forget_cleared(topic)
         self.cleared[topic] = at
@@ -187,7 +179,7 @@ class RetainedMessages:
     def put(
         self,
         batch: Batch,
-        at: float,
+        at: StatementTime,
         owner: UUID,
         *,
         dating: Dating | None = None,
@@ -220,7 +212,8 @@ class RetainedMessages:
         if presumed_dead and former:
             # If one presumed will replaces another, the message to restore is still the one from before both.
             displaced = former.displaced if former.presumed_dead else former
-        message = RetainedMessage(stored, at, owner, ends, dating or Dating(at), presumed_dead, displaced)
+        dating = dating or Dating(Date(at))
+        message = RetainedMessage(stored, at, owner, Deadline(ends), dating, presumed_dead, displaced)
         self._by_topic[topic] = message
         if former is None:
             self._memory += message.memory + self._tree.growth(topic)
@@ -239,7 +232,7 @@ class RetainedMessages:
         self._tree.add(topic, message)
         self._note_change(topic)
 
-    def redate_deletion(self, topic: str, deleted_at: float) -> None:
+    def redate_deletion(self, topic: str, deleted_at: Date) -> None:
         """Change the date of a deletion."""
         self.deleted[topic] = deleted_at
         self._note_change(topic)

@@ -18,7 +18,8 @@ from covey.mesh.topics.message import TopicMessage
 from covey.system.clock import ClockSteps
 
 from .predecessors import Predecessor
-from .retained import MAX_RETAINED, UNKNOWN_DATE, Dating, RetainedMessage, RetainedMessages, moved
+from .retained import MAX_RETAINED, Dating, RetainedMessage, RetainedMessages
+from .times import UNKNOWN_DATE, Date, StatementTime, moved
 
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""
@@ -32,8 +33,8 @@ _MAX_LEAD = 10 * 365 * 86_400
 class _Postponement(NamedTuple):
     """A recorded date, and the date before which its message is known not to have been published."""
 
-    sent: float
-    earliest: float
+    sent: Date
+    earliest: Date
 
 
 class RetainedDates:
@@ -55,12 +56,12 @@ class RetainedDates:
         self._followed = 0
         """The nanoseconds of steps that the dates include."""
         self._started_at = time.time()
-        self._recorded: dict[str, float] = {}
+        self._recorded: dict[str, Date] = {}
         """The dates from the file. A topic with another date has changed since."""
-        self._estimates: dict[str, float] = {}
+        self._estimates: dict[str, Date] = {}
         self._postponements: BoundedTable[str, _Postponement] = BoundedTable(MAX_RETAINED)
 
-    def note_recorded(self, topic: str, sent: float) -> None:
+    def note_recorded(self, topic: str, sent: Date) -> None:
         """Note that a topic's date is from the file."""
         self._recorded[topic] = sent
 
@@ -68,7 +69,7 @@ class RetainedDates:
         """Return the topics whose message or deletion still has its date from the file."""
         return [topic for topic, sent in self._recorded.items() if self._messages.sent_of(topic) == sent]
 
-    def date_of(self, topic: str, sent: float) -> float:
+    def date_of(self, topic: str, sent: Date) -> Date:
         """Return what a topic's date is by the present clock. That is `UNKNOWN_DATE` while the clock is behind."""
         date = self._by_clock(topic, sent)
         postponement = self._postponement_of(topic, sent)
@@ -81,19 +82,19 @@ class RetainedDates:
         date = self.date_of(topic, dating.sent)
         return dating.moved(date - dating.sent)._replace(sent=date)
 
-    def _postponement_of(self, topic: str, sent: float) -> _Postponement | None:
+    def _postponement_of(self, topic: str, sent: Date) -> _Postponement | None:
         postponement = self._postponements.get(topic)
         return postponement if postponement is not None and postponement.sent == sent else None
 
-    def _by_clock(self, topic: str, sent: float) -> float:
+    def _by_clock(self, topic: str, sent: Date) -> Date:
         is_behind = self._started_at < max(sent - _TOLERANCE, _END_OF_1970)
         if is_behind and self._recorded.get(topic) == sent:
             return self._estimates.get(topic, UNKNOWN_DATE)
         return sent
 
-    def rank_of(self, message: RetainedMessage) -> float:
+    def rank_of(self, message: RetainedMessage) -> Date:
         """Return a message's date by the present clock; minus infinity if that is unknown or in the future."""
-        return rank(self.date_of(message.batch.topic, message.dating.sent))
+        return as_rank(self.date_of(message.batch.topic, message.dating.sent))
 
     # -- corrections, for topics that have a message or deletion
 
@@ -115,7 +116,7 @@ class RetainedDates:
         date = value.sent + lead
         if date > self._started_at + _TOLERANCE:  # Another clock was wrong too.
             return False
-        self._estimates[topic] = min(date, self._started_at)
+        self._estimates[topic] = Date(min(date, self._started_at))
         return True
 
     def preserve_order(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
@@ -143,17 +144,17 @@ class RetainedDates:
         tolerated_lead = margin_for(is_copy=True) if is_copy or not value.stored else -_TIE
         if self._lead_of(value) <= tolerated_lead:
             return False
-        self.postpone(value.topic, value.sent - COPY_LAG if is_copy else value.sent + COPY_LAG)
+        self.postpone(value.topic, Date(value.sent - COPY_LAG if is_copy else value.sent + COPY_LAG))
         return True
 
     def _lead_of(self, value: TopicMessage[Any]) -> float:
-        return value.sent - rank(self.date_of(value.topic, self._sent_of(value.topic)))
+        return value.sent - as_rank(self.date_of(value.topic, self._sent_of(value.topic)))
 
-    def postpone(self, topic: str, earliest: float) -> None:
+    def postpone(self, topic: str, earliest: Date) -> None:
         """Note that a topic's message or deletion was not published before a date."""
-        self._postponements[topic] = _Postponement(self._sent_of(topic), min(earliest, time.time()))
+        self._postponements[topic] = _Postponement(self._sent_of(topic), min(earliest, Date(time.time())))
 
-    def _sent_of(self, topic: str) -> float:
+    def _sent_of(self, topic: str) -> Date:
         sent = self._messages.sent_of(topic)
         assert sent is not None
         return sent
@@ -171,7 +172,7 @@ class RetainedDates:
         self._estimates = {}
         for topic, (sent, earliest) in [*self._postponements.items()]:
             recorded = sent if self._recorded.get(topic) == sent else moved(sent, step)
-            self._postponements[topic] = _Postponement(recorded, earliest + step)
+            self._postponements[topic] = _Postponement(recorded, Date(earliest + step))
         for message in [*self._messages.all()]:
             redated = self.after_step(message, step)
             if redated != message:
@@ -195,6 +196,6 @@ def margin_for(*, is_copy: bool) -> float:
     return COPY_LAG + SAME_TIME if is_copy else SAME_TIME
 
 
-def rank(date: float) -> float:
+def as_rank(date: Date | StatementTime) -> Date:
     """Return a date, or minus infinity if it is unknown or in the future."""
-    return -math.inf if date == UNKNOWN_DATE or date * 1e9 > future_begins() else date
+    return Date(-math.inf if date == UNKNOWN_DATE or date * 1e9 > future_begins() else date)

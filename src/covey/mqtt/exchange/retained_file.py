@@ -18,6 +18,7 @@ from covey.timers import wait_event
 
 from ..protocol.messages import Batch
 from .retained import TOMBSTONE_LIFETIME, Dating, RestoredMessage, RetainedMessages
+from .times import Date, Origin, StatementTime
 
 _log = get_logger(__name__)
 _APPLICATION = 0x636F766D
@@ -65,9 +66,9 @@ class _Row(NamedTuple):
             self.topic, [self.payload], self.qos, retain=True, properties=self.properties, expires=expires
         )
         sent = self.at if self.sent is None else self.sent
-        dating = Dating(sent, self.silent_since, is_restored=True, origin=self.origin)
+        dating = Dating(Date(sent), Date(self.silent_since), is_restored=True, origin=Origin(self.origin))
         presumed_dead = UUID(bytes=self.presumed_dead) if self.presumed_dead else None
-        return RestoredMessage(batch, self.at, dating, presumed_dead)
+        return RestoredMessage(batch, StatementTime(self.at), dating, presumed_dead)
 
 
 class _Write:

@@ -34,6 +34,7 @@ from .retained import Dating, RestoredMessage, RetainedMessages
 from .retained_dates import RetainedDates
 from .reversals import Reversals
 from .statements import Retained
+from .times import Date, Timestamp
 from .wills import ClientWills
 
 _log = get_logger(__name__)
@@ -111,7 +112,7 @@ class Retention:
         self.dates.follow_clock()
         topic = batch.topic
         at = self.messages.now(topic)
-        sent = time.time()
+        sent = Date(time.time())
         if not batch.payloads[-1]:
             self.messages.clear(topic, at, sent)
         elif self.messages.has_room(batch):
@@ -134,7 +135,7 @@ class Retention:
                 continue
             self.dates.note_recorded(batch.topic, dating.sent)
             if not self.messages.predecessors.encode(batch.topic):  # Version 2 of the file has none.
-                own = Predecessor.of_message(self._uuid, 0, at, batch.payloads[0])
+                own = Predecessor.of_message(self._uuid, Timestamp(0), at, batch.payloads[0])
                 self.messages.predecessors.add(batch.topic, own)
             for author in self.messages.predecessors.dead_authors(batch.topic):
                 self._reversals.note_death(batch.topic, author)
@@ -157,7 +158,7 @@ class Retention:
                 continue
             at = self.messages.now(topic)
             # Keepers may also have it from an earlier run. This date ends those copies, and no newer value.
-            deleted_at = message.dating.sent + current.SAME_TIME
+            deleted_at = Date(message.dating.sent + current.SAME_TIME)
             self.ownership.forget(topic)
             self.ownership.clear(topic, at, deleted_at)
             self._brokers.broadcast(Retained.tombstone(topic, at, deleted_at))

@@ -13,6 +13,7 @@ from covey.bounded import BoundedTable
 
 from .retained import RetainedMessage
 from .retained_dates import RetainedDates
+from .times import StatementTime
 
 _MAX_REPLACED = 1000
 """The replaced messages that are held in case their topics are forgotten. They do not count for the memory limit."""
@@ -25,7 +26,7 @@ class Replaced(NamedTuple):
 
     message: RetainedMessage
     author: UUID
-    at: float
+    at: StatementTime
     """That of the change. After any further one, the message cannot return."""
     predecessors: bytes
     """The topic's record from before the change. Later entries may be newer than the message."""

@@ -16,17 +16,22 @@ from covey.values import Value
 
 from ..protocol.messages import Batch, deadline
 from ..protocol.packets import NEVER
-from .retained import UNKNOWN_DATE, Dating, RetainedMessage, moved
+from .retained import Dating, RetainedMessage
+from .times import NO_DATE, NO_ORIGIN, UNKNOWN_DATE, Date, Origin, SenderDate, StatementTime, Timestamp
 
 _MAX_TIME = 8e9
 """The latest Unix time that is accepted. In nanoseconds, it still fits into a signed 64-bit integer."""
-UnixTime = Annotated[float, Meta(ge=0, le=_MAX_TIME)]
-Timestamp = Annotated[int, Meta(ge=0, le=MAX_TIME)]
+_IN_RANGE = Meta(ge=0, le=_MAX_TIME)
+UnixTime = Annotated[float, _IN_RANGE]
 Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
 
 
-def _told(date: float) -> float:
-    return UNKNOWN_DATE if date < 0 else min(date, _MAX_TIME)
+def _told(date: Date) -> SenderDate:
+    return SenderDate(UNKNOWN_DATE if date < 0 else _limited(date))
+
+
+def _limited(date: Date) -> Date:
+    return min(date, Date(_MAX_TIME))
 
 
 class Retained(Value, tag="retained"):
@@ -36,7 +41,7 @@ class Retained(Value, tag="retained"):
     payload: bytes
     qos: int
     properties: bytes
-    at: UnixTime
+    at: Annotated[StatementTime, _IN_RANGE]
     """From `RetainedMessages.now`."""
     expires_in: Lifetime = 0.0
     will_of: str = ""
@@ -45,42 +50,48 @@ class Retained(Value, tag="retained"):
     """Whether it restates an earlier change. Otherwise, its message is also being published in the mesh."""
     presumed_dead: UUID | None = None
     """See `RetainedMessage`."""
-    sent: UnixTime | None = None
-    silent_since: UnixTime = 0.0
+    sent: Annotated[SenderDate, _IN_RANGE] | None = None
+    silent_since: Annotated[SenderDate, _IN_RANGE] = SenderDate(NO_DATE)
     is_restored: bool = False
-    origin: UnixTime = 0.0
+    origin: Annotated[Origin, _IN_RANGE] = NO_ORIGIN
     """The fields of `Dating`, by the sender's clock. A tombstone that binds only brokers has the time 0."""
-    timestamp: Timestamp = 0
+    timestamp: Annotated[Timestamp, Meta(ge=0, le=MAX_TIME)] = Timestamp(0)
     """The sender's present timestamp in the mesh, before which it has published no newer value; 0 if it is not told."""
     yielded_to: UUID | None = None
     """For a tombstone that binds only brokers, the node whose value or last words have replaced the message."""
 
     @classmethod
-    def of(cls, batch: Batch, at: float, sent: float | None = None) -> Retained:
+    def of(cls, batch: Batch, at: StatementTime, sent: Date | None = None) -> Retained:
         """Return the statement for the last message of a batch."""
         lifetime = min(batch.expires_in, NEVER)
         payload = batch.payloads[-1]
-        return cls(batch.topic, payload, batch.qos, batch.properties, at, lifetime, batch.will_of, sent=sent)
+        told = None if sent is None else SenderDate(sent)
+        return cls(batch.topic, payload, batch.qos, batch.properties, at, lifetime, batch.will_of, sent=told)
 
     @classmethod
     def repeating(cls, message: RetainedMessage) -> Retained:
         """Return the statement for a message that was retained earlier."""
-        statement = cls.of(message.batch, message.at)
-        sent, silent_since, is_restored, origin = message.dating
-        dating = Dating(_told(sent), _told(silent_since), is_restored, min(origin, _MAX_TIME))
-        return replace(statement, is_repeated=True, presumed_dead=message.presumed_dead, **dating._asdict())
+        dating = message.dating
+        return replace(
+            cls.of(message.batch, message.at),
+            is_repeated=True,
+            presumed_dead=message.presumed_dead,
+            sent=_told(dating.sent),
+            silent_since=_told(dating.silent_since),
+            is_restored=dating.is_restored,
+            origin=min(dating.origin, Origin(_MAX_TIME)),
+        )
 
     @classmethod
-    def tombstone(cls, topic: str, at: float, deleted_at: float = 0.0) -> Retained:
+    def tombstone(cls, topic: str, at: StatementTime, deleted_at: Date = NO_DATE) -> Retained:
         """Return the statement for a topic that was cleared earlier; see `RetainedMessages.clear`."""
         return cls(topic, payload=b"", qos=0, properties=b"", at=at, is_repeated=True, sent=_told(deleted_at))
 
     def dating(self, shift: float) -> Dating:
         """Return the dates by this machine's clock, which is `shift` seconds ahead of the sender's."""
         sent = self.at if self.sent is None else self.sent
-        sent = min(moved(sent, shift), _MAX_TIME)
-        silent_since = min(moved(self.silent_since, shift), _MAX_TIME)
-        return Dating(sent, silent_since, self.is_restored, self.origin)
+        dating = Dating(Date(sent), Date(self.silent_since), self.is_restored, self.origin).moved(shift)
+        return dating._replace(sent=_limited(dating.sent), silent_since=_limited(dating.silent_since))
 
     def batch(self) -> Batch:
         """Return the message."""
@@ -111,7 +122,7 @@ class LastWill(Value, tag="will"):
             will.payloads[0],
             will.qos,
             will.properties,
-            at=0.0,  # The receiver dates the will when it loses this broker.
+            at=StatementTime(0.0),  # The receiver dates the will when it loses this broker.
             expires_in=will.expires,
             will_of=will.will_of,
         )
