@@ -27,9 +27,10 @@ from covey.unexpected import note
 from ..values.codec import MSGPACK, check_type, decode_value, decoder
 from ..values.deferred import DeferredType
 from .callback import CallbackRunner, check_callback
-from .current import is_state, is_undated, sent_of
+from .dates import is_undated, sent_of
 from .ledger import Ledger
 from .losses import Losses
+from .marks import is_state
 from .message import Messages, T, TopicMessage
 from .message_queue import MESSAGES_LIMIT, MessageQueue
 from .pattern import PrefixWarnings, TopicPattern

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from covey.system.loops import check_loop
 from covey.unexpected import note
 
-from .current import is_state
 from .inbox import Inbox
+from .marks import is_state
 from .message import Messages, TopicMessage
 from .message_queue import MESSAGES_LIMIT
 

@@ -24,31 +24,29 @@ from covey.system.clock import ClockSteps
 
 from ..peer import Peer
 from .current import (
-    MQTT_RETAIN,
-    SAME_TIME_NS,
-    as_last_words,
-    author_of,
     current_of,
     follows,
     has_successor,
     is_before_deletion,
     is_deleted,
+    is_hidden,
+    is_newer,
+    is_same,
+    may_have_died_later,
+)
+from .dates import SAME_TIME_NS, is_undated, rank, sent_of, timestamp_of
+from .marks import (
+    MQTT_RETAIN,
+    as_last_words,
+    author_of,
     is_deletion,
     is_empty_will,
-    is_hidden,
     is_last_words,
-    is_newer,
     is_presumed,
     is_restored,
     is_retained,
-    is_same,
     is_state,
-    is_undated,
-    may_have_died_later,
     postponed,
-    rank,
-    sent_of,
-    timestamp_of,
 )
 from .message import TopicMessage, all_properties
 

@@ -22,9 +22,10 @@ from covey.values import Value
 
 from ..peer import Peer
 from .confirmations import Confirmations
-from .current import SAME_TIME, future_begins, restored_mark, with_marks
+from .dates import SAME_TIME, future_begins
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .interest import read_answer, read_interest
+from .marks import restored_mark, with_marks
 from .message import TopicMessage
 from .multicast.threshold import Threshold
 from .properties import WAITED

@@ -18,7 +18,7 @@ from covey.unexpected import contained
 from ..headers import HEADER_MQTT
 from ..peer import Peer
 from ..values.codec import Encoding
-from .current import with_marks
+from .marks import with_marks
 from .properties import DELETED, RETAINED, WAITED
 
 if TYPE_CHECKING:

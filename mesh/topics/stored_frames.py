@@ -11,7 +11,8 @@ from uuid import UUID
 import msgspec
 
 from ..peer import Peer
-from .current import as_undated, is_undated
+from .dates import is_undated
+from .marks import as_undated
 from .message import Role, TopicMessage, message_of
 from .properties import KEEP
 from .wire import HEAD, MAX_TIME, STAMP, Kind

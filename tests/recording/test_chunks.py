@@ -4,7 +4,7 @@ import tracemalloc
 from uuid import uuid4
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.current import origin_mark
+from covey.mesh.topics.marks import origin_mark
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
 from covey.recording.chunks import Channels, ChunkBuilder

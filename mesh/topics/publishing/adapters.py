@@ -14,11 +14,11 @@ from covey.errors import ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 
-from ..current import is_deletion_content
 from ..log.batch import EARLIER, ENCODING, FORGET, Columns, Reason, Retention, Row
 from ..log.catch_up import Start
 from ..log.cursor import MAX_QUEUED_BYTES, Cursor
 from ..log.reader import Gap, Reader
+from ..marks import is_deletion_content
 from ..pattern import MAX_TOPIC_BYTES, TopicPattern
 from ..properties import split
 from .content import Content

@@ -15,8 +15,8 @@ from covey.errors import ResourceError
 from covey.unexpected import contained
 
 from ...peer import Peer
-from ..current import as_kept, as_undated
 from ..host import Count
+from ..marks import as_kept, as_undated
 from ..message import TopicMessage
 from ..pattern import TopicPattern
 from ..properties import KEEP, read_properties, split

@@ -16,7 +16,7 @@ from typing import NamedTuple, Self
 from covey.bounded import BoundedTable
 from covey.system.clock import ClockSteps
 
-from ..current import future_begins, is_undated, undated
+from ..dates import future_begins, is_undated, undated
 from ..message import UNDATED_BEFORE
 
 _SAVE_INTERVAL = 60_000

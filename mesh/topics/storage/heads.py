@@ -16,24 +16,17 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 
-from ..current import (
-    COPY_LAG,
-    SAME_TIME_NS,
-    current_of,
+from ..current import current_of, is_same, may_have_died_later
+from ..dates import COPY_LAG, SAME_TIME_NS, is_undated, rank, sent_of, timestamp_of
+from ..marks import (
     is_deletion_content,
     is_retained_content,
-    is_same,
-    is_undated,
-    may_have_died_later,
     origin_of,
     outline,
     outranks_until,
     presumed_dead_in,
-    rank,
     replaced_timestamp,
-    sent_of,
     silent_since,
-    timestamp_of,
 )
 from ..message import StoredMessage, TopicMessage
 from ..properties import KEEP, split

@@ -10,7 +10,8 @@ from uuid import UUID
 from covey.logs import get_logger
 
 from ...peer import Peer
-from ..current import SAME_TIME_NS, as_last_words, is_backdated, is_deletion_content, sent_of, silent_since
+from ..dates import SAME_TIME_NS, sent_of
+from ..marks import as_last_words, is_backdated, is_deletion_content, silent_since
 from ..message import Role, StoredMessage, content_of, message_of
 from .ages import Dates
 from .heads import Heads

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from covey.logs import get_logger
 
 from ...peer import Peer
-from ..current import as_undated, is_last_words, is_retained
 from ..inbox import MAX_DELAY, Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
+from ..marks import as_undated, is_last_words, is_retained
 from ..message import Messages, TopicMessage, message_of
 from ..stored_frames import AGE_IS_UNKNOWN, read_history, read_stored
 from ..wire import HEAD, STAMP, WITH_NUMBER, Kind

@@ -6,8 +6,9 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ..current import SAME_TIME, as_kept
+from ..dates import SAME_TIME
 from ..host import TopicHost
+from ..marks import as_kept
 from ..message import TopicMessage, message_of
 from ..pattern import PatternIndex, TopicPattern
 from .wills import WillRegistry

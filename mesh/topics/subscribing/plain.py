@@ -14,7 +14,7 @@ from covey.transports.link import Message
 from covey.transports.zmtp.frames import SKIPPED
 
 from ...peer import Peer
-from ..current import SAME_TIME
+from ..dates import SAME_TIME
 from ..inbox import Inbox
 from ..message import TopicMessage
 from ..pattern import PatternIndex

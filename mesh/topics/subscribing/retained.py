@@ -16,7 +16,7 @@ from uuid import UUID
 from covey import timeouts
 from covey.unexpected import contained
 
-from ..current import sent_of
+from ..dates import sent_of
 from ..host import TopicHost
 from ..message import TopicMessage, overhead_of
 from .state import StreamState

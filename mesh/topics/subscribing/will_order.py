@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any
 from covey.errors import OptionError
 from covey.unexpected import keep_running
 
-from ..current import SAME_TIME_NS, is_last_words
+from ..dates import SAME_TIME_NS
+from ..marks import is_last_words
 from ..message import TopicMessage
 
 if TYPE_CHECKING:

@@ -13,10 +13,10 @@ import pytest
 from msgspec.structs import replace
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics import current
-from covey.mesh.topics.current import as_last_words, current_of
+from covey.mesh.topics.current import current_of
+from covey.mesh.topics.marks import LAST_WORDS, RESTORED, as_kept, as_last_words, is_deletion, is_state
 from covey.mesh.topics.message import TopicMessage
-from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.properties import DELETED, encode_properties
 from covey.mesh.topics.storage import heads
 from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.storage.store import MessageStore
@@ -35,11 +35,11 @@ def value(sender, sent, marks=None, **fields):
 
 
 def restored(sender, sent, **fields):
-    return value(sender, sent, {current.RESTORED: "0"}, **fields)
+    return value(sender, sent, {RESTORED: "0"}, **fields)
 
 
 def deletion(sender, sent, **fields):
-    return value(sender, sent, {current.DELETED: "1"}, data=b"", **fields)
+    return value(sender, sent, {DELETED: "1"}, data=b"", **fields)
 
 
 def last_words(sender, sent, died, replaced=None, set_at=1, **fields):
@@ -70,7 +70,7 @@ CASES = {
     "a deletion over a stored value": (deletion(A, 5), value(B, 3, stored=True)),
     "a deletion over last words": (deletion(A, 10), last_words(B, 9, died=8)),
     "a restored deletion since the death": (
-        value(B, 5, {current.RESTORED: "0", current.DELETED: "1"}, data=b""),
+        value(B, 5, {RESTORED: "0", DELETED: "1"}, data=b""),
         last_words(A, 9, died=4, replaced=2),
     ),
     "a running program over a deletion": (value(B, 3), deletion(A, 5)),
@@ -87,8 +87,8 @@ def test_the_current_value_does_not_depend_on_the_order_of_arrival(case):
 
 @pytest.mark.parametrize("mark", ["", " ", "x y", "-1 -1", "9" * 200, "² ²"])
 def test_a_malformed_mark_raises_no_error(mark):
-    marked = value(A, 5, {current.LAST_WORDS: mark, current.RESTORED: mark})
-    assert current_of([current.as_kept(marked), value(B, 7)], running={B.uuid}).data == b"x"
+    marked = value(A, 5, {LAST_WORDS: mark, RESTORED: mark})
+    assert current_of([as_kept(marked), value(B, 7)], running={B.uuid}).data == b"x"
 
 
 def store_all(store, messages):
@@ -126,7 +126,7 @@ def test_a_keeper_serves_the_newest_message_and_the_current_value(seed, batch_si
         found = served(store)
     for topic in {message.topic for message in messages}:
         values = [replace(message, stored=True) for message in messages if message.topic == topic]
-        state = current_of([*filter(current.is_state, values)])
+        state = current_of([*filter(is_state, values)])
         expected = {one.publisher for one in (current_of(values), state) if one is not None}
         assert {message.publisher for message in found if message.topic == topic} == expected
 
@@ -209,7 +209,7 @@ def test_a_file_of_version_2_is_migrated_with_its_last_words_and_deletions(tmp_p
             DROP TABLE series; ALTER TABLE old RENAME TO series; PRAGMA user_version = 2""")
     for _ in range(2):
         with closing(MessageStore(path, 10**8, None)) as store:
-            state = {message.topic: message for message in served(store) if current.is_state(message)}
+            state = {message.topic: message for message in served(store) if is_state(message)}
             history = [as_message(row).data for row in store.history(0, None)]
         assert {topic: message.data for topic, message in state.items()} == {
             "alive": b"online",
@@ -217,5 +217,5 @@ def test_a_file_of_version_2_is_migrated_with_its_last_words_and_deletions(tmp_p
             "cleared": b"",
             "dead": b"offline",
         }
-        assert current.is_deletion(state["cleared"])
+        assert is_deletion(state["cleared"])
         assert history == [message.data for message in messages]

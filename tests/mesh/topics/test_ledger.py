@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.current import as_last_words
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.ledger import Ledger
+from covey.mesh.topics.marks import as_last_words
 from covey.mesh.topics.message import StoredMessage, TopicMessage
 from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.stored_frames import as_message

@@ -16,7 +16,7 @@ from paho.mqtt.properties import Properties
 
 import covey
 from covey.errors import OptionError
-from covey.mesh.topics.current import DELETED
+from covey.mesh.topics.properties import DELETED
 from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress, session, stored
 from covey.mqtt.bridge import bridge as bridge_module
 from covey.mqtt.bridge.client import close_paho

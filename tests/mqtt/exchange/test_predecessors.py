@@ -5,14 +5,14 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics import current
+from covey.mesh.topics.marks import LAST_WORDS, RESTORED, origin_mark
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
 from covey.mqtt.exchange.predecessors import Predecessor, Predecessors
 
 SECOND = 10**9
 PANEL, OTHER = UUID(int=1), UUID(int=2)
-RESTORED = {current.RESTORED: "0"}
+RESTORED = {RESTORED: "0"}
 
 
 def value(publisher, seconds, data=b"open", marks=None):
@@ -21,7 +21,7 @@ def value(publisher, seconds, data=b"open", marks=None):
 
 
 def last_words(author):
-    return value(author, 50, b"offline", {current.LAST_WORDS: str(SECOND)})
+    return value(author, 50, b"offline", {LAST_WORDS: str(SECOND)})
 
 
 def recorded(*values):
@@ -40,7 +40,7 @@ def recorded(*values):
         (value(PANEL, 100.05), False),
         (value(OTHER, 100), False),
         (value(OTHER, 100, marks=RESTORED), True),
-        (value(OTHER, 3700, marks=RESTORED | current.origin_mark(100)), True),
+        (value(OTHER, 3700, marks=RESTORED | origin_mark(100)), True),
         (value(OTHER, 100, b"closed", RESTORED), False),
         (value(OTHER, 99, marks=RESTORED), False),
         (last_words(PANEL), False),

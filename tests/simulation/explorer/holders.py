@@ -6,7 +6,7 @@ It is read from the holder itself, because readers would hide a relapse whenever
 from collections import defaultdict
 from typing import NamedTuple
 
-from covey.mesh.topics.current import is_state
+from covey.mesh.topics.marks import is_state
 from covey.mesh.topics.stored_frames import as_message
 
 _UNWRITTEN_TIME = 0.5

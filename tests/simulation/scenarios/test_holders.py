@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from covey.mesh.topics.current import SUCCEEDS
+from covey.mesh.topics.marks import SUCCEEDS
 from covey.mesh.topics.message import all_properties
 from covey.mqtt.broker import ClientLimits
 from covey.tools.commands import clear, pub

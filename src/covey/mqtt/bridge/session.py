@@ -16,7 +16,8 @@ from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.logs import get_logger
 from covey.mesh.internal import release
-from covey.mesh.topics.current import DELETED, SAME_TIME_NS, sent_of
+from covey.mesh.topics.dates import SAME_TIME_NS, sent_of
+from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.json_values import to_payload
 from covey.unexpected import run_until_one_ends
 

@@ -16,7 +16,8 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics import current
+from covey.mesh.topics.current import current_of, is_deletable
+from covey.mesh.topics.marks import LAST_WORDS, author_of, is_last_words
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
 
@@ -114,9 +115,9 @@ class Deliveries:
         sent = as_rank(Date(value.sent))
         if not value.data:  # MQTT cannot retain it, but it still hides older messages.
             self._mark_seen(batch, sent)
-        elif current.is_last_words(value):
+        elif is_last_words(value):
             # Last words can outrank others that have a slightly later date.
-            if will is not None and current.current_of([will, value]) is value:
+            if will is not None and current_of([will, value]) is value:
                 sent = max(sent, Date(will.sent))
             self.offer(batch, sent)
             self._remember_last_words(value)
@@ -127,7 +128,7 @@ class Deliveries:
             self._mark_seen(batch, sent)
         else:
             self.offer(batch, sent)
-        if key in self._seen and not current.is_deletable(value):
+        if key in self._seen and not is_deletable(value):
             self._seen[key] = self._seen[key]._replace(is_deletable=False)
 
     def offer_redated(self, batch: Batch, sent: Date) -> None:
@@ -214,7 +215,7 @@ class Deliveries:
         self._remember_last_words(will)
 
     def _remember_last_words(self, will: TopicMessage[Any]) -> None:
-        mark = encode_properties({current.LAST_WORDS: all_properties(will)[current.LAST_WORDS][:64]})
+        mark = encode_properties({LAST_WORDS: all_properties(will)[LAST_WORDS][:64]})
         self._last_words[hash(will.topic)] = replace(will, topic="", data=b"", _properties=mark)
 
     def has_routed_last_words(self, topic: str) -> bool:
@@ -227,7 +228,7 @@ class Deliveries:
         seen = self._seen.get(hash(will.topic))
         if known is None or known.presumed_dead is None or seen is None:
             return
-        is_retained = known.presumed_dead.hex == current.author_of(will)
+        is_retained = known.presumed_dead.hex == author_of(will)
         if is_retained and seen.changed_at < will.sent and seen.payload_hash != hash(known.batch.payloads[0]):
             self._router.correct(known.batch.copy(), seen.until)
             self._mark_seen(known.batch, Date(will.sent))
@@ -267,4 +268,4 @@ def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callabl
     if as_rank(Date(value.sent)) > will.sent:
         return False
     running = () if value.stored else (value.sender.uuid,)
-    return is_peer(will.publisher.uuid) or current.current_of([will, value], running) is value
+    return is_peer(will.publisher.uuid) or current_of([will, value], running) is value

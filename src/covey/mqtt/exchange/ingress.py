@@ -26,7 +26,8 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import current_values, ping_publishers
-from covey.mesh.topics.current import current_of, is_deletion, is_last_words, is_state
+from covey.mesh.topics.current import current_of
+from covey.mesh.topics.marks import is_deletion, is_last_words, is_state
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.json_values import to_payload

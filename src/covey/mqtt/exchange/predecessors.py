@@ -13,7 +13,8 @@ from typing import Any, NamedTuple, Self
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics import current
+from covey.mesh.topics.dates import SAME_TIME_NS
+from covey.mesh.topics.marks import MQTT_RETAIN, RESTORED, author_of, is_presumed, marked_origin
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.wire import MAX_TIME
 
@@ -56,10 +57,10 @@ class Predecessor(NamedTuple):
         origin = published
         may_be_copy = False
         if marks := all_properties(value):
-            if current.is_presumed(value):
+            if is_presumed(value):
                 return cls.of_death(_author_of(value))
-            origin = current.marked_origin(value) or published
-            may_be_copy = current.RESTORED in marks or current.MQTT_RETAIN in marks
+            origin = marked_origin(value) or published
+            may_be_copy = RESTORED in marks or MQTT_RETAIN in marks
         return cls(value.publisher.uuid.bytes, False, published, origin, _checksum(value.data), may_be_copy)
 
     @classmethod
@@ -68,7 +69,7 @@ class Predecessor(NamedTuple):
     ) -> Self:
         """Return the entry for a retained message or deletion, which a broker keeps in the mesh."""
         # A broker notes the time just before it publishes.
-        latest = min(published + current.SAME_TIME_NS, MAX_TIME)
+        latest = min(published + SAME_TIME_NS, MAX_TIME)
         return cls(broker.bytes, False, latest, int(origin * 1e9), _checksum(payload))
 
     @classmethod
@@ -82,9 +83,7 @@ class Predecessor(NamedTuple):
             return other == self
         if other.publisher == self.publisher and other.published <= self.published:
             return True
-        looks_alike = (
-            other.checksum == self.checksum and abs(other.origin - self.origin) < current.SAME_TIME_NS
-        )
+        looks_alike = other.checksum == self.checksum and abs(other.origin - self.origin) < SAME_TIME_NS
         return looks_alike and (self.may_be_copy or other.may_be_copy)
 
 
@@ -181,7 +180,7 @@ def _split(entries: bytes, new: bytes) -> tuple[bytes, bytes]:
 
 def _author_of(will: TopicMessage[Any]) -> UUID:
     try:
-        return UUID(current.author_of(will))
+        return UUID(author_of(will))
     except ValueError:  # Any publisher can set the mark.
         return will.publisher.uuid
 

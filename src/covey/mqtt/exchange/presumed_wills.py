@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 from uuid import UUID
 
-from covey.mesh.topics import current
+from covey.mesh.topics.dates import SAME_TIME
 from covey.mesh.topics.message import TopicMessage
 
 from ..protocol.messages import Batch
@@ -82,7 +82,7 @@ class PresumedWills:
         self._mesh.release(topic)
         sent = sent or Date(time.time())
         if known is not None:
-            last_seen = max(last_seen, Date(self._dates.rank_of(known) + current.SAME_TIME))
+            last_seen = max(last_seen, Date(self._dates.rank_of(known) + SAME_TIME))
         dating = Dating(sent, min(sent, last_seen))
 
         self._messages.predecessors.note_pending(topic, Predecessor.of_death(broker), sent)

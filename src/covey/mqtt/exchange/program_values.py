@@ -11,7 +11,8 @@ import time
 from typing import Any
 from uuid import UUID
 
-from covey.mesh.topics import current
+from covey.mesh.topics.dates import COPY_LAG, SAME_TIME, rank, sent_of
+from covey.mesh.topics.marks import MQTT_RETAIN, is_deletion, is_last_words, is_presumed
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import RETAINED
 from covey.mesh.values.json_values import to_payload
@@ -61,9 +62,9 @@ class ProgramValues:
         self._ranking.correct_rank(value)
         if not value.sent and is_kept_by_broker(value):
             return  # Only the statements of its broker can order it.
-        if current.is_deletion(value):
+        if is_deletion(value):
             self._learn_deletion(value)
-        elif value.stored and current.is_last_words(value):
+        elif value.stored and is_last_words(value):
             self._presumed_wills.learn_will(value)
 
     def _follow_owner(self, value: TopicMessage[Any]) -> None:
@@ -72,14 +73,14 @@ class ProgramValues:
         if known is None or known.owner != value.sender.uuid or known.batch.payloads[0] != value.data:
             return
         sent = Date(value.sent)
-        if not sent or sent <= self._dates.rank_of(known) + current.SAME_TIME:
+        if not sent or sent <= self._dates.rank_of(known) + SAME_TIME:
             return
         self._dates.postpone(value.topic, sent)
         self._deliveries.offer_redated(known.batch, sent)
 
     def _learn_deletion(self, deletion: TopicMessage[Any]) -> None:
         topic = deletion.topic
-        is_known = deletion.sent < self._messages.deleted.get(topic, -math.inf) + current.SAME_TIME
+        is_known = deletion.sent < self._messages.deleted.get(topic, -math.inf) + SAME_TIME
         if is_known or self._ranking.supersedes(deletion):
             return
         sent = Date(min(deletion.sent, time.time())) or UNKNOWN_DATE
@@ -100,9 +101,9 @@ class ProgramValues:
         if is_kept_by_broker(value):
             return  # Its broker tells this one, even if they have not met yet.
         self._messages.predecessors.note_pending(topic, Predecessor.of_value(value), Date(value.sent))
-        if current.is_presumed(value):
+        if is_presumed(value):
             self._reversals.note_death(topic, value.publisher.uuid)
-        if self._messages.get(topic) is None or current.is_deletion(value):
+        if self._messages.get(topic) is None or is_deletion(value):
             return
         self._dates.follow_clock()
         known = self._messages.get(topic)
@@ -114,11 +115,11 @@ class ProgramValues:
         is_correction = is_from_retain and not is_copy and not known.dating.origin
         margin = 0.0 if is_correction else margin_for(is_copy=is_copy)
         ours = self._ranking.as_value(known)
-        is_later = current.sent_of(value) > current.rank(current.sent_of(ours)) + margin * 1e9
+        is_later = sent_of(value) > rank(sent_of(ours)) + margin * 1e9
         # A will is dated when the death was noticed, so an earlier value can be its successor.
-        may_be_successor = known.presumed_dead is not None and not current.is_last_words(value)
+        may_be_successor = known.presumed_dead is not None and not is_last_words(value)
         # Brokers settle the wills of their clients among themselves.
-        is_client_will = current.is_last_words(value) and current.MQTT_RETAIN in all_properties(value)
+        is_client_will = is_last_words(value) and MQTT_RETAIN in all_properties(value)
         # The owner of the message may know the date that this broker lacks.
         is_for_owner = value.kept and known.owner != self._uuid and known.dating.sent == UNKNOWN_DATE
         is_left_to_others = is_client_will or is_for_owner
@@ -126,7 +127,7 @@ class ProgramValues:
         if not may_outrank or is_left_to_others or self._ranking.supersedes(value):
             return
 
-        outlasts = (value.stored or is_from_retain) and not current.is_presumed(value)
+        outlasts = (value.stored or is_from_retain) and not is_presumed(value)
         has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
         at = just_after(known.at)
         predecessors = self._messages.predecessors.encode(topic)
@@ -137,7 +138,7 @@ class ProgramValues:
                 self._ownership.forget(topic)
         if outlasts and has_content and self._messages.has_room(batch):
             batch.retain = True
-            sent = Date(min(value.sent, time.time()) - current.COPY_LAG)
+            sent = Date(min(value.sent, time.time()) - COPY_LAG)
             at = max(at, StatementTime(sent))
             original = Predecessor.of_value(value)
             dating = Dating(sent, origin=Origin(original.origin / 1e9))

@@ -12,9 +12,22 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.mesh.peer import Peer
-from covey.mesh.topics import current
+from covey.mesh.topics.current import current_of
+from covey.mesh.topics.dates import COPY_LAG, SAME_TIME
+from covey.mesh.topics.marks import (
+    INFERRED,
+    MQTT_RETAIN,
+    RESTORED,
+    age_unknown_mark,
+    as_undated,
+    is_presumed,
+    origin_mark,
+    presumed_marks,
+    silent_since,
+    succession_mark,
+)
 from covey.mesh.topics.message import TopicMessage, all_properties
-from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.properties import DELETED, encode_properties
 from covey.mesh.values.json_values import to_payload
 
 from .context import Context
@@ -87,9 +100,9 @@ class Ranking:
         lead = self._succeeded.get(topic, _Succession()).revision * _REVISION_STEP
         if date == UNKNOWN_DATE:
             # Readers take a corrected date only if it is later, and in 1970 that one may be negative.
-            return Date(self._mesh.earliest_date() + lead), marks | current.age_unknown_mark(timestamp)
-        if abs(timestamp - date) >= current.SAME_TIME:
-            marks |= current.origin_mark(timestamp)
+            return Date(self._mesh.earliest_date() + lead), marks | age_unknown_mark(timestamp)
+        if abs(timestamp - date) >= SAME_TIME:
+            marks |= origin_mark(timestamp)
         return Date(date + lead), marks
 
     def _timestamp_of(self, topic: str, sent: Date) -> Date | StatementTime:
@@ -129,11 +142,11 @@ class Ranking:
         elif is_from_broker and self._messages.known_at(topic) >= value.sent:
             return True
         elif topic in self._messages.deleted:
-            held = self._outline(topic, Dating(self._messages.deleted[topic]), {current.DELETED: "1"})
+            held = self._outline(topic, Dating(self._messages.deleted[topic]), {DELETED: "1"})
         else:
             return False
         running = () if value.stored else (sender,)
-        return current.current_of([value, held], running) is held
+        return current_of([value, held], running) is held
 
     def as_value(self, message: RetainedMessage) -> TopicMessage[Any]:
         """Return a retained message as a kept value without content, to compare it with others."""
@@ -141,13 +154,13 @@ class Ranking:
 
     def _outline(self, topic: str, dating: Dating, marks: dict[str, str]) -> TopicMessage[Any]:
         if dating.is_restored:
-            marks = {**marks, current.RESTORED: "0"}
+            marks = {**marks, RESTORED: "0"}
         date = self._dates.date_of(topic, dating.sent)
-        marks = {**marks, **self._succession_mark(topic, date), current.MQTT_RETAIN: "1"}
+        marks = {**marks, **self._succession_mark(topic, date), MQTT_RETAIN: "1"}
         properties = encode_properties(marks)
         timestamp = int(1e9 * (self._timestamp_of(topic, dating.sent) if date == UNKNOWN_DATE else date))
         value = TopicMessage[Any]("", b"", _ANY_BROKER, timestamp, keep=True, _properties=properties)
-        return current.as_undated(value) if date == UNKNOWN_DATE else value
+        return as_undated(value) if date == UNKNOWN_DATE else value
 
     # -- defending an order
 
@@ -163,7 +176,7 @@ class Ranking:
         is_will = known is not None and known.presumed_dead is not None
         is_comparable = not is_will and not is_kept_by_broker(value)
         is_corrected = False
-        if current.is_presumed(value):
+        if is_presumed(value):
             is_corrected = is_comparable and self._preserve_succession(value)
         elif value.sent:
             is_corrected = self._dates.estimate(value)
@@ -184,17 +197,17 @@ class Ranking:
 
         A keeper that was off dates them when it restarts, so a date after theirs would make an old message seem fresh.
         """
-        silent_since = current.silent_since(will)
-        if silent_since is None or will not in self._messages.predecessors or self.supersedes(will):
+        last_heard = silent_since(will)
+        if last_heard is None or will not in self._messages.predecessors or self.supersedes(will):
             return False
         author = UUID(bytes=Predecessor.of_value(will).publisher)
-        inference = all_properties(will).get(current.INFERRED, "")[:32]
+        inference = all_properties(will).get(INFERRED, "")[:32]
         # A keeper that has seen the node alive again answers with a later sign of life, which must then win. The guess
         # of another keeper is no such answer.
         earlier = self._succeeded.get(will.topic, _Succession())
         if earlier.author == author and inference in ("", earlier.inference):
             return False
-        self._set_succeeded(will.topic, author, Date(silent_since / 1e9 + current.COPY_LAG), inference)
+        self._set_succeeded(will.topic, author, Date(last_heard / 1e9 + COPY_LAG), inference)
         return True
 
     def succeeded_author(self, topic: str) -> UUID | None:
@@ -220,19 +233,19 @@ class Ranking:
         author, until, *_ = self._succeeded.get(topic, _Succession())
         if author is None or author not in self._messages.predecessors.dead_authors(topic):
             return {}
-        return current.succession_mark(author, 0.0 if date == UNKNOWN_DATE else until - date)
+        return succession_mark(author, 0.0 if date == UNKNOWN_DATE else until - date)
 
 
 def is_kept_by_broker(value: TopicMessage[Any]) -> bool:
     """Whether a value is a retained message, and comes from a broker and not from a keeper."""
-    return current.MQTT_RETAIN in all_properties(value) and not value.stored
+    return MQTT_RETAIN in all_properties(value) and not value.stored
 
 
 def _marks_of(message: RetainedMessage) -> dict[str, str]:
     """Return the marks that identify a copy, or that make a presumed will last words in the mesh."""
-    sent, silent_since, _, origin = message.dating
-    if origin:
-        return current.origin_mark(origin)
-    if message.presumed_dead is None or not silent_since:
+    dating = message.dating
+    if dating.origin:
+        return origin_mark(dating.origin)
+    if message.presumed_dead is None or not dating.silent_since:
         return {}
-    return current.presumed_marks(message.presumed_dead, sent - silent_since)
+    return presumed_marks(message.presumed_dead, dating.sent - dating.silent_since)

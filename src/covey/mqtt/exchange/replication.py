@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from uuid import UUID
 
-from covey.mesh.topics import current
+from covey.mesh.topics.dates import future_begins, rank
 
 from ..protocol.messages import Batch
 from ..protocol.properties import is_well_formed
@@ -115,11 +115,11 @@ class Replication:
         sent = self._messages.sent_of(topic)
         if not sent or not dating.sent:  # A tombstone that binds only brokers has no date.
             return False
-        is_older = current.rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < current.rank(int(sent * 1e9))
+        is_older = rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < rank(int(sent * 1e9))
         # Otherwise the sender's clock was behind, and `at` shows that the change was made to replace the known one.
         seems_newer = (change.dating(shift=0.0).sent - sent) * 1e9 > _MAX_DATE_ERROR
         if dating.sent == UNKNOWN_DATE:  # Then `at` decides, unless only the sender's is from the future.
-            seems_newer = self._messages.known_at(topic) * 1e9 <= current.future_begins() < change.at * 1e9
+            seems_newer = self._messages.known_at(topic) * 1e9 <= future_begins() < change.at * 1e9
         if not (is_older and seems_newer):
             return False
         at = next_tick(change.at)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.current import COPY_LAG, SAME_TIME, future_begins
+from covey.mesh.topics.dates import COPY_LAG, SAME_TIME, future_begins
 from covey.mesh.topics.message import TopicMessage
 from covey.system.clock import ClockSteps
 

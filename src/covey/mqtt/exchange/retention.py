@@ -13,7 +13,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.logs import get_logger
-from covey.mesh.topics import current
+from covey.mesh.topics.dates import SAME_TIME
 
 from ..protocol.messages import Batch
 from ..protocol.packets import QUOTA, PacketRefused
@@ -158,7 +158,7 @@ class Retention:
                 continue
             at = self.messages.now(topic)
             # Keepers may also have it from an earlier run. This date ends those copies, and no newer value.
-            deleted_at = Date(message.dating.sent + current.SAME_TIME)
+            deleted_at = Date(message.dating.sent + SAME_TIME)
             self.ownership.forget(topic)
             self.ownership.clear(topic, at, deleted_at)
             self._brokers.broadcast(Retained.tombstone(topic, at, deleted_at))

@@ -22,7 +22,7 @@ from covey import timeouts, timers
 from covey.durations import check_duration
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, OptionError, PermissionDenied
 from covey.mesh.internal import current_values, ping_publishers
-from covey.mesh.topics.current import is_deletion, is_empty_will
+from covey.mesh.topics.marks import is_deletion, is_empty_will
 from covey.mesh.topics.message import size_of
 from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.codec import EncodingName

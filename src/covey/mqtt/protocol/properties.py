@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from covey.errors import OptionError
-from covey.mesh.topics.current import MQTT_RETAIN, MQTT_WILL
+from covey.mesh.topics.marks import MQTT_RETAIN, MQTT_WILL
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
 
