@@ -77,7 +77,7 @@ def test_icmp_errors_name_the_rejecting_address(pair: tuple[socket.socket, socke
     assert receive_refusal(source) is None
 
 
-class _Recorder(socket.socket):
+class _SpySocket(socket.socket):
     """Records the options that are set, and refuses buffers above a limit, as macOS does."""
 
     most = 1 << 20
@@ -97,7 +97,7 @@ def test_an_ipv4_interface_is_given_by_address_and_on_linux_by_index_too(
     monkeypatch: pytest.MonkeyPatch, is_linux: bool, index: bytes
 ) -> None:
     monkeypatch.setattr(datagrams, "_IS_LINUX", is_linux)
-    with _Recorder(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+    with _SpySocket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         join_group(sock, "239.1.2.3", "10.0.0.9", 7)
         assert sock.options[socket.IP_ADD_MEMBERSHIP] == bytes((239, 1, 2, 3, 10, 0, 0, 9)) + index
         set_multicast_interface(sock, "10.0.0.9", 7)
@@ -106,7 +106,7 @@ def test_an_ipv4_interface_is_given_by_address_and_on_linux_by_index_too(
 
 
 def test_an_ipv6_interface_is_given_by_index() -> None:
-    with _Recorder(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+    with _SpySocket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
         join_group(sock, "ff02::1", "fe80::1%eth0", 7)
         wanted = socket.inet_pton(socket.AF_INET6, "ff02::1") + struct.pack("@i", 7)
         assert sock.options[socket.IPV6_JOIN_GROUP] == wanted
@@ -116,7 +116,7 @@ def test_an_ipv6_interface_is_given_by_index() -> None:
 
 def test_a_receive_buffer_is_as_large_as_the_system_allows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(datagrams, "_IS_LINUX", False)
-    with _Recorder(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+    with _SpySocket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         set_receive_buffer(sock, 4 << 20)
         assert sock.options[socket.SO_RCVBUF] == 1 << 20
 

@@ -1,4 +1,4 @@
-"""Measures a busy link, and divides it between viewers and recorders. `overlap.py` explains both, and applies this."""
+"""Measures a busy link, and divides it between viewers and consumers. `overlap.py` explains both, and applies this."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ then carries all copies."""
 _MEMORY: Final = 4.0
 """The time constant of the rates, in seconds."""
 _LOAD_MEMORY: Final = 30.0
-"""The same for what recorders need. With less, a large message would look like an overload, and the time until the next
+"""The same for what consumers need. With less, a large message would look like an overload, and the time until the next
 like spare capacity."""
 _LIGHT_SHARE: Final = 1 / 16
 """A viewer that wants at most this fraction of the capacity is *light*. It may be urgent, so it does not yield."""
@@ -26,10 +26,10 @@ a total of `_LIGHT_SHARE`."""
 _MIN_SHARE: Final = 1 / 32
 """The other viewers together keep this fraction of the capacity, so that they never stop."""
 _MAX_COST: Final = 30 * 10**9
-"""A recorder that waits for a wider cursor also waits for its other topics. That may prolong its catching up by at most
+"""A consumer that waits for a wider cursor also waits for its other topics. That may prolong its catching up by at most
 this many nanoseconds."""
 _THROTTLING_BYTES: Final = 8 << 20
-"""A recorder with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
+"""A consumer with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
 _MIN_SHARE_IF_THROTTLED: Final = 1 / 4
 """This then replaces `_MIN_SHARE`, because an upload would take whatever the viewers yield."""
 
@@ -68,7 +68,7 @@ class Budget:
     """The rates of one connection since batches began to wait. Only then does its traffic show its capacity.
 
     Attributes:
-        waiting: the recorders that wait for the cursors just behind them.
+        waiting: the consumers that wait for the cursors just behind them.
         horizon: the oldest position for which they wait. A cursor that still loses ground soon falls behind it.
     """
 
@@ -88,7 +88,7 @@ class Budget:
         self._available = _Rate()
         """The part of the capacity that the other cursors leave to the overlapping ones."""
         self._shares: dict[Cursor, float] = {}
-        """The bytes per second that each viewer may send on its own while a recorder has batches, if it is limited."""
+        """The bytes per second that each viewer may send on its own while a consumer has batches, if it is limited."""
         self._debts: dict[Cursor, float] = {}
         """The bytes that each has sent in that way, less its share up to the last review."""
         self._indebted: set[Cursor] = set()
@@ -101,7 +101,7 @@ class Budget:
             self._overlapping_bytes += size
 
     def charge(self, viewers: Sequence[Cursor], size: int) -> None:
-        """Record that a piece for these viewers has delayed a recorder."""
+        """Record that a piece for these viewers has delayed a consumer."""
         for viewer in filter(self._shares.__contains__, viewers):
             self._debts[viewer] += size / len(viewers)
             # Until the next review, a viewer could send so many small messages that it would then pause for long.
@@ -109,7 +109,7 @@ class Budget:
                 self._indebted.add(viewer)
 
     def must_yield(self, cursor: Cursor) -> bool:
-        """Return whether a ready cursor is a viewer that must leave its turn to the recorders.
+        """Return whether a ready cursor is a viewer that must leave its turn to the consumers.
 
         A viewer of rare, large messages looks light between them, so a debt outlasts a share. It then delays only a
         batch that would make the viewer heavy, because small ones may be urgent.
@@ -130,32 +130,32 @@ class Budget:
         """Update the rates, and decide who yields and who waits.
 
         Args:
-            followers: the cursors that share the frames of the last recorder, or that it waits for. They need no share.
+            followers: the cursors that share the frames of the last consumer, or that it waits for. They need no share.
         """
         seconds = (now - self.reviewed_at) / 1e9
         self.reviewed_at = now
         self._update_rates(overlapping, seconds)
         if now < self._began + _PATIENCE:
             return
-        recorders = [cursor for cursor in overlapping if not cursor.is_viewer]
+        consumers = [cursor for cursor in overlapping if not cursor.is_viewer]
         viewers = [cursor for cursor in overlapping if cursor.is_viewer and cursor not in followers]
         viewers.sort(key=self._mean_demand)
-        exempt = self._count_exempt(viewers, self._demand_of(recorders))
+        exempt = self._count_exempt(viewers, self._demand_of(consumers))
         heavy = viewers[exempt:]
         available = self._available.mean - sum(map(self._mean_demand, viewers[:exempt]))
-        is_throttled = any(recorder.waited_bytes >= _THROTTLING_BYTES for recorder in recorders)
+        is_throttled = any(consumer.waited_bytes >= _THROTTLING_BYTES for consumer in consumers)
         minimum = available * (_MIN_SHARE_IF_THROTTLED if is_throttled else _MIN_SHARE)
-        if not self._can_catch_up(recorders, available - minimum):
+        if not self._can_catch_up(consumers, available - minimum):
             self._shares = {}
             self._repay(seconds)
             self.waiting = set()
             return
-        # A recorder that is ahead of the followers needs its own copy of their topics.
-        ahead = [recorder for recorder in recorders if recorder not in followers]
+        # A consumer that is ahead of the followers needs its own copy of their topics.
+        ahead = [consumer for consumer in consumers if consumer not in followers]
         spare = available - self._demand_of(followers) - self._demand_of(ahead)
         self._shares = self._divide(max(spare / 2, minimum), heavy)
         self._repay(seconds)
-        self._plan_waiting(recorders, now)
+        self._plan_waiting(consumers, now)
 
     def _repay(self, seconds: float) -> None:
         """Reduce each debt by its viewer's share. The viewers that have none divide the light rate."""
@@ -194,11 +194,11 @@ class Budget:
         """Return the most that some cursors need together, if they share frames where they can."""
         return min(sum(map(self._mean_demand, cursors)), self._one_copy.mean)
 
-    def _count_exempt(self, viewers: Sequence[Cursor], recorded: float) -> int:
+    def _count_exempt(self, viewers: Sequence[Cursor], consumed: float) -> int:
         """Return how many of some viewers, which are sorted by demand, are too light to yield."""
         limit = self._light_rate
         light = [demand for demand in map(self._mean_demand, viewers) if demand <= limit]
-        if sum(light) <= _MAX_LIGHT_OF_SPARE * (self._available.mean - recorded):
+        if sum(light) <= _MAX_LIGHT_OF_SPARE * (self._available.mean - consumed):
             return len(light)
         return sum(total <= limit for total in accumulate(light))
 
@@ -209,17 +209,17 @@ class Budget:
             viewer: rate / 2 * (1 / len(viewers) + self._mean_demand(viewer) / total) for viewer in viewers
         }
 
-    def _can_catch_up(self, recorders: Sequence[Cursor], capacity: float) -> bool:
-        separately = sum(self._demands[recorder].low for recorder in recorders)
+    def _can_catch_up(self, consumers: Sequence[Cursor], capacity: float) -> bool:
+        separately = sum(self._demands[consumer].low for consumer in consumers)
         return min(separately, self._one_copy.low) < capacity
 
-    def _plan_waiting(self, recorders: Sequence[Cursor], now: int) -> None:
-        """Decide which recorders wait, and for how old a backlog."""
+    def _plan_waiting(self, consumers: Sequence[Cursor], now: int) -> None:
+        """Decide which consumers wait, and for how old a backlog."""
         available = self._available.mean
         # Next to a smaller one, the link has room for a second copy of its topics.
-        large = {one for one in recorders if self._mean_demand(one) > self._capacity.mean / 2}
+        large = {one for one in consumers if self._mean_demand(one) > self._capacity.mean / 2}
         # The smaller ones run ahead, so they may need their own copies.
-        copies = sum(self._mean_demand(one) for one in recorders if one not in large)
+        copies = sum(self._mean_demand(one) for one in consumers if one not in large)
         # What the other cursors send may be further copies, so the widest demand is a lower bound too.
         other_traffic = self._capacity.mean - available
         widest = max(map(self._mean_demand, self._demands), default=0.0)
@@ -228,7 +228,7 @@ class Budget:
             self.waiting = set()
             return
         self.waiting = large
-        alone = min(self._demand_of(recorders), together)
+        alone = min(self._demand_of(consumers), together)
         # Making up for one second of lag takes `demand / (available - demand)` seconds.
         cost_per_lag = together / (available - together) - alone / (available - alone)
         self.horizon = now - int(_MAX_COST / cost_per_lag) if cost_per_lag > 0 else 0

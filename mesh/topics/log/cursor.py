@@ -35,8 +35,8 @@ _MAX_LATEST_BYTES: Final = 1 << 20
 """A cursor with `latest` is compacted at this size, which makes the cost per message small."""
 _SHARED_NANOSECONDS: Final = 500_000_000
 _SHARED_PER_TOPIC: Final = 2
-"""Next to a recorder, it is compacted when its unsent batches exceed both this time and this number for one topic. The
-two cannot share a summary, so less would keep them out of step. More would let the recorder pass it old messages."""
+"""Next to a consumer, it is compacted when its unsent batches exceed both this time and this number for one topic. The
+two cannot share a summary, so less would keep them out of step. More would let the consumer pass it old messages."""
 _MAX_SEARCHED_BATCHES: Final = 32
 """A longer queue is assumed to repeat a topic, because searching it before each batch would take quadratic time."""
 _MIN_WAITED_SIZE: Final = 4096
@@ -98,7 +98,7 @@ class Cursor:
     Attributes:
         acknowledged: the position that the subscription has confirmed.
         is_viewer: whether it has `latest` or `max_age`, and so prefers fresh messages to complete ones.
-        has_recorder: whether a plain cursor of its connection is known to want the same batches; see `overlap.py`.
+        has_consumer: whether a plain cursor of its connection is known to want the same batches; see `overlap.py`.
         outlet: takes the unsent batches; None while there is no connection.
         wants_behind: whether the subscription is notified when others overtake it; see `Data.overtaken`.
         may_undercount: the result of `Log.may_undercount` at its start, until the subscription has heard of it.
@@ -120,7 +120,7 @@ class Cursor:
         "acknowledged",
         "appended_bytes",
         "evicted_bytes",
-        "has_recorder",
+        "has_consumer",
         "id",
         "is_viewer",
         "latest",
@@ -153,7 +153,7 @@ class Cursor:
         self.latest = latest
         self.max_age = max_age
         self.is_viewer = latest or max_age > 0
-        self.has_recorder = False
+        self.has_consumer = False
         self.wants_behind = False
         self.patterns: tuple[TopicPattern, ...] = ()
         self.outlet: Outlet | None = None
@@ -242,7 +242,7 @@ class Cursor:
                 self.outlet.wake(self)
         elif self.latest:
             is_large = self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES
-            if self._is_too_old_to_share() if self.has_recorder else is_large:
+            if self._is_too_old_to_share() if self.has_consumer else is_large:
                 self._skipped_until = batch.until
                 self.compact(Reason.SKIPPED, batch.until)
         elif self._is_overfull():

@@ -1,11 +1,11 @@
 """Keeps plain subscriptions current next to viewers of the same messages, if the link has room for one copy.
 
-A *viewer* is a cursor with `latest` or `max_age`, and a *recorder* is a plain cursor of the same connection that wants
-some of its topics. While they are at different batches, each needs its own copy, and equal turns can leave a recorder
+A *viewer* is a cursor with `latest` or `max_age`, and a *consumer* is a plain cursor of the same connection that wants
+some of its topics. While they are at different batches, each needs its own copy, and equal turns can leave a consumer
 ever further behind. So there are two exceptions to equal turns, for which `budget.py` has the figures:
 
-1. A viewer *yields* its turns to the recorders once its own copies have used up its share.
-2. A recorder *waits* for a cursor that is just behind it, so that they share frames again. It does so only if the link
+1. A viewer *yields* its turns to the consumers once its own copies have used up its share.
+2. A consumer *waits* for a cursor that is just behind it, so that they share frames again. It does so only if the link
    then carries everything, and if it needs over half of the link, which equal turns would not give it.
 """
 
@@ -21,11 +21,11 @@ from .budget import REVIEW_INTERVAL, Budget
 from .cursor import Cursor
 
 _MAX_LEAD: Final = 3 * 10**9
-"""A recorder waits for no cursor whose next batch is more than this many nanoseconds older than its own."""
+"""A consumer waits for no cursor whose next batch is more than this many nanoseconds older than its own."""
 
 
 class Overlaps:
-    """The viewers and recorders of one multiplexer.
+    """The viewers and consumers of one multiplexer.
 
     Args:
         ready: the cursors that have unsent batches. The multiplexer keeps this collection up to date.
@@ -36,8 +36,8 @@ class Overlaps:
         self._ready = ready
         self._arrival_of = arrival_of
         self._partners: dict[Cursor, set[Cursor]] = {}
-        """The known recorders of each viewer, and the viewers of each recorder."""
-        self._recorders: list[Cursor] = []
+        """The known consumers of each viewer, and the viewers of each consumer."""
+        self._consumers: list[Cursor] = []
         """The plain cursors among them."""
         self._budget: Budget | None = None
         """It exists while batches wait."""
@@ -50,22 +50,22 @@ class Overlaps:
             return cursor
         if not (budget.must_yield(cursor) or cursor in budget.waiting):
             return cursor
-        last = self._last_recorder()
+        last = self._last_consumer()
         if last is None:
             return cursor
-        recorder = last if cursor.is_viewer else cursor
-        if recorder.is_midway():
-            return recorder
-        follower = min((recorder, *self._followers(recorder, budget)), key=_next_position)
-        # A copy for a cursor that is ahead of another recorder would be at that recorder's expense.
-        return follower if _next_position(follower) <= _next_position(last) else recorder
+        consumer = last if cursor.is_viewer else cursor
+        if consumer.is_midway():
+            return consumer
+        follower = min((consumer, *self._followers(consumer, budget)), key=_next_position)
+        # A copy for a cursor that is ahead of another consumer would be at that consumer's expense.
+        return follower if _next_position(follower) <= _next_position(last) else consumer
 
     def stays_in_step(self, viewer: Cursor) -> bool:
-        """Return whether a viewer should share a recorder's next batch, instead of skipping to newer messages."""
-        if not viewer.has_recorder:
+        """Return whether a viewer should share a consumer's next batch, instead of skipping to newer messages."""
+        if not viewer.has_consumer:
             return False
         batch = viewer.unsent[0]
-        is_in_step = any(one.unsent[0] is batch and not one.offset for one in self._ready_recorders())
+        is_in_step = any(one.unsent[0] is batch and not one.offset for one in self._ready_consumers())
         is_yielding = self._budget is not None and self._budget.must_yield(viewer)
         return is_in_step and (is_yielding or viewer.has_one_message_per_topic())
 
@@ -80,17 +80,17 @@ class Overlaps:
             return
         budget.count(sharing, size)
         is_own_copy = all(cursor.is_viewer for cursor in sharing)
-        if is_own_copy and any(self._ready_recorders()):
+        if is_own_copy and any(self._ready_consumers()):
             budget.charge(sharing, size)
         if is_own_copy and self._may_search:
             self._may_search = False
-            self._find_recorders(sharing[0])
+            self._find_consumers(sharing[0])
         if now >= budget.reviewed_at + REVIEW_INTERVAL:
             self._may_search = True
             self._review(budget, now)
 
     def _review(self, budget: Budget, now: int) -> None:
-        last = self._last_recorder()
+        last = self._last_consumer()
         followers = [] if last is None else self._followers(last, budget)
         # A viewer with `latest` skips ahead after each batch that it shares, so its own copies must go on counting.
         budget.review(self._partners, {cursor for cursor in followers if not cursor.latest}, now)
@@ -107,25 +107,25 @@ class Overlaps:
 
     def _forget(self, cursor: Cursor) -> set[Cursor]:
         """Give a cursor equal turns again, and return its partners."""
-        cursor.has_recorder = False
+        cursor.has_consumer = False
         if not cursor.is_viewer:
-            self._recorders.remove(cursor)
+            self._consumers.remove(cursor)
         if self._budget is not None:
             self._budget.remove(cursor)
         return self._partners.pop(cursor)
 
-    def _ready_recorders(self) -> Iterator[Cursor]:
-        return filter(self._ready.__contains__, self._recorders)
+    def _ready_consumers(self) -> Iterator[Cursor]:
+        return filter(self._ready.__contains__, self._consumers)
 
-    def _last_recorder(self) -> Cursor | None:
-        """Return the recorder that is furthest behind, if any has batches."""
-        return min(self._ready_recorders(), key=_next_position, default=None)
+    def _last_consumer(self) -> Cursor | None:
+        """Return the consumer that is furthest behind, if any has batches."""
+        return min(self._ready_consumers(), key=_next_position, default=None)
 
-    def _followers(self, recorder: Cursor, budget: Budget) -> list[Cursor]:
-        """Return the cursors that a recorder waits for: those at its next batch, and those just behind it."""
-        if recorder not in budget.waiting:
+    def _followers(self, consumer: Cursor, budget: Budget) -> list[Cursor]:
+        """Return the cursors that a consumer waits for: those at its next batch, and those just behind it."""
+        if consumer not in budget.waiting:
             return []
-        batch = recorder.unsent[0]
+        batch = consumer.unsent[0]
         oldest = max(budget.horizon, batch.until - _MAX_LEAD)
         ready = filter(self._ready.__contains__, self._partners)
         near = (cursor for cursor in ready if oldest <= _next_position(cursor) <= batch.until)
@@ -140,15 +140,15 @@ class Overlaps:
         index = bisect_left(cursor.unsent, batch.until, key=attrgetter("until"))
         return index < len(cursor.unsent) and cursor.unsent[index] is batch
 
-    def _find_recorders(self, viewer: Cursor) -> None:
+    def _find_consumers(self, viewer: Cursor) -> None:
         """Pair a viewer with the plain cursors that also want a topic of the batch that it is sending."""
         batch = viewer.unsent[0] if viewer.offset else viewer.sent[-1]
         for cursor in self._ready:
             if cursor.is_viewer or not _wants_part_of(cursor, batch):
                 continue
-            viewer.has_recorder = True
+            viewer.has_consumer = True
             if cursor not in self._partners:
-                self._recorders.append(cursor)
+                self._consumers.append(cursor)
             self._partners.setdefault(viewer, set()).add(cursor)
             self._partners.setdefault(cursor, set()).add(viewer)
 

@@ -240,7 +240,7 @@ class Drills:
 
     @_drill
     async def turns(self):
-        """An alarm passes the frames that fill a link, also if a recorder subscribes to both."""
+        """An alarm passes the frames that fill a link, also if a consumer subscribes to both."""
         if self._scenario.layout.is_slow:
             return
         random = self._random

@@ -275,25 +275,25 @@ async def publish_numbered(node, numbers):
 
 @simulated
 async def test_mqtt_clients_take_turns_and_each_keeps_its_order(world):
-    robot, _, recorder, dashboard, siren = await start_devices(
+    robot, _, consumer, dashboard, siren = await start_devices(
         world, ["#"], ["alarm", "cam/#"], ["alarm", "log"]
     )
     await robot.run(publish_numbered(robot.node, range(120)))
     await asyncio.sleep(0.1)
     assert numbers_of(siren) == [number for number in range(120) if number % 4 in (1, 2)]
-    assert 40 < len(recorder.payloads) < 80
+    assert 40 < len(consumer.payloads) < 80
     assert 30 < len(dashboard.payloads) < 60
     await asyncio.sleep(2)
-    assert numbers_of(recorder) == [*range(120)]
+    assert numbers_of(consumer) == [*range(120)]
     assert numbers_of(dashboard) == [number for number in range(120) if number % 4 != 2]
 
 
-@pytest.mark.parametrize("change", ["siren comes", "siren goes", "recorder goes", "camera goes", "reset"])
+@pytest.mark.parametrize("change", ["siren comes", "siren goes", "consumer goes", "camera goes", "reset"])
 @simulated
 async def test_mqtt_clients_get_each_alarm_once_when_overlapping_filters_change(world, change):
     """One of the broker's subscriptions to the alarms is a second behind the other."""
     siren_filters = [] if change == "siren comes" else ["alarm"]
-    robot, broker, recorder, siren = await start_devices(world, ["#"], siren_filters)
+    robot, broker, consumer, siren = await start_devices(world, ["#"], siren_filters)
     if change == "camera goes":
         await broker.run(siren.subscribe("cam/#", qos=0))
     await robot.run(publish_numbered(robot.node, range(80)))
@@ -302,16 +302,16 @@ async def test_mqtt_clients_get_each_alarm_once_when_overlapping_filters_change(
     elif change == "reset":
         robot.host.reset_connections()
     else:
-        device = recorder if change == "recorder goes" else siren
-        name = {"siren goes": "alarm", "recorder goes": "#", "camera goes": "cam/#"}[change]
+        device = consumer if change == "consumer goes" else siren
+        name = {"siren goes": "alarm", "consumer goes": "#", "camera goes": "cam/#"}[change]
         await broker.run(device.unsubscribe(name))
     await robot.run(publish_numbered(robot.node, range(80, 120)))
     await asyncio.sleep(4)
     if change == "reset":  # The replay may lack the oldest frames.
-        assert len(recorder.payloads) > 110
-        assert numbers_of(recorder) == sorted(set(numbers_of(recorder)))
-    elif change != "recorder goes":
-        assert numbers_of(recorder) == [*range(120)]
+        assert len(consumer.payloads) > 110
+        assert numbers_of(consumer) == sorted(set(numbers_of(consumer)))
+    elif change != "consumer goes":
+        assert numbers_of(consumer) == [*range(120)]
     alarms = [number for number in numbers_of(siren) if number % 4 == 1]
     assert alarms == sorted(set(alarms))
     assert set(alarms) >= {
@@ -369,11 +369,11 @@ async def test_an_alarm_passes_a_full_feed(world):
     await filming
     await asyncio.sleep(15)
     await robot.run(raise_alarms(robot.node, 1))
-    for alarms, frames, recorder in listeners:
+    for alarms, frames, consumer in listeners:
         assert max(frames.delays) > 1
         assert max(alarms.delays) < 0.3
-        assert [len(one.messages) for one in (alarms, frames, recorder)] == [21, 65, 86]
-        assert recorder.is_in_order()
+        assert [len(one.messages) for one in (alarms, frames, consumer)] == [21, 65, 86]
+        assert consumer.is_in_order()
 
 
 @pytest.mark.parametrize(("ending", "seed"), [("waiting", 3), ("leaving", 4), ("leaving", 5)])
@@ -383,7 +383,7 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
 ):
     robot, *stations = await start_nodes(world, stations=2, multicast=True)
     robot.host.interface.bandwidth = None
-    alarms, recorder = [await Listener.start(stations[0], topic) for topic in ("alarm", "")]
+    alarms, consumer = [await Listener.start(stations[0], topic) for topic in ("alarm", "")]
     for station in stations:
         station.host.interface.bandwidth = RATE / 5
     other = await Listener.start(stations[1], "")
@@ -399,12 +399,12 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     await asyncio.sleep(6 if ending == "waiting" else 0)
     await robot.exit()
     await asyncio.sleep(5)
-    assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (51, True, "offline")
+    assert (consumer.accounted, consumer.is_in_order(), consumer.messages[-1].value) == (51, True, "offline")
     assert alarms.accounted == 21
     # The other station's final numbers can still be behind its full port when the robot exits.
     has_warned = ending == "leaving" and "an unknown number of its last messages" in caplog.text
     assert other.accounted == 51 or has_warned
-    assert (recorder.subscription.missed > 0) == (ending == "leaving")
+    assert (consumer.subscription.missed > 0) == (ending == "leaving")
 
 
 @simulated
@@ -438,7 +438,7 @@ async def test_a_feed_keeps_little_data_in_front_of_a_slow_interface(world):
 @simulated
 async def test_an_alarm_passes_the_backlog_with_which_its_node_enters_a_feed(world):
     robot, first, second = await start_nodes(world, stations=2, multicast=True)
-    alarms, recorder = [await Listener.start(first, topic) for topic in ("alarm", "")]
+    alarms, consumer = [await Listener.start(first, topic) for topic in ("alarm", "")]
     await asyncio.sleep(0.5)
     robot.run(film(robot.node, frames=40))
     await asyncio.sleep(1)
@@ -447,7 +447,7 @@ async def test_an_alarm_passes_the_backlog_with_which_its_node_enters_a_feed(wor
     assert robot.node.statistics().multicast_subscribers == 2
     assert (len(alarms.messages), max(alarms.delays) < 0.3) == (20, True)
     await asyncio.sleep(3)
-    assert (len(recorder.messages), recorder.is_in_order()) == (60, True)
+    assert (len(consumer.messages), consumer.is_in_order()) == (60, True)
 
 
 @simulated
@@ -516,7 +516,7 @@ async def test_overlapping_subscriptions_account_for_everything_when_a_full_link
     world, ending
 ):
     robot, station = await start_nodes(world)
-    alarms, frames, recorder = [await Listener.start(station, topic) for topic in ("alarm", "cam/", "")]
+    alarms, frames, consumer = [await Listener.start(station, topic) for topic in ("alarm", "cam/", "")]
     await robot.run(robot.node.last_words("alarm", "offline", always=True))
     await asyncio.sleep(0.5)
     robot.run(film(robot.node, frames=50))
@@ -529,7 +529,7 @@ async def test_overlapping_subscriptions_account_for_everything_when_a_full_link
     await robot.exit()
     await asyncio.sleep(10)
     assert [message.value for message in alarms.messages] == [*range(20), "offline"]
-    assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (71, True, "offline")
+    assert (consumer.accounted, consumer.is_in_order(), consumer.messages[-1].value) == (71, True, "offline")
     assert frames.accounted == 50 or ending == "unsubscribing"
 
 
@@ -537,14 +537,14 @@ async def test_overlapping_subscriptions_account_for_everything_when_a_full_link
 async def test_a_full_cursor_drops_nothing_of_the_others(world, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.log.cursor.MAX_QUEUED_BYTES", 1_000_000)
     robot, station = await start_nodes(world)
-    alarms, recorder = [await Listener.start(station, topic) for topic in ("alarm", "")]
+    alarms, consumer = [await Listener.start(station, topic) for topic in ("alarm", "")]
     await asyncio.sleep(0.5)
     robot.run(film(robot.node, frames=50))
     await robot.run(raise_alarms(robot.node))
     await asyncio.sleep(2)
     assert (len(alarms.messages), alarms.subscription.missed) == (20, 0)
-    assert recorder.accounted == 70
-    assert recorder.subscription.missed == robot.node.statistics().publish_dropped > 0
+    assert consumer.accounted == 70
+    assert consumer.subscription.missed == robot.node.statistics().publish_dropped > 0
 
 
 @simulated

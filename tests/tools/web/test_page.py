@@ -301,12 +301,12 @@ async def test_the_figures_match_what_was_sent(browser: Browser, loopback: str) 
     secret = Secret.generate()
     sent = 0
     async with AsyncExitStack() as stack:
-        agent, camera, display, recorder = [
+        agent, camera, display, consumer = [
             await stack.enter_async_context(Node(name, mesh="lab", secret=secret, interface=loopback))
-            for name in ("agent", "camera", "display", "recorder")
+            for name in ("agent", "camera", "display", "consumer")
         ]
         first = await stack.enter_async_context(display.subscribe("image"))
-        second = await stack.enter_async_context(recorder.subscribe("image"))
+        second = await stack.enter_async_context(consumer.subscribe("image"))
         await camera.wait_subscribed("image", 2, timeout=60)
 
         async def publish() -> None:

@@ -28,7 +28,7 @@ async def start_late_station(world, rate, publish):
 
 
 async def join_filming(world, rate, load, cameras, size, viewers):
-    """Return a recorder and its viewers, which start behind because the cameras are already running."""
+    """Return a consumer and its viewers, which start behind because the cameras are already running."""
     interval = cameras * size / (load * rate)
     _, station = await start_late_station(
         world, rate, lambda node: film_together(node, cameras, size, interval)
@@ -46,19 +46,19 @@ async def join_filming(world, rate, load, cameras, size, viewers):
     ],
 )
 @simulated
-async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cameras, size, viewers):
+async def test_a_consumer_catches_up_next_to_viewers_if_one_copy_fits(world, cameras, size, viewers):
     listeners = await join_filming(world, 400_000, 0.6, cameras, size, viewers)
     await asyncio.sleep(6)
-    recorder = listeners[0]
-    assert recorder.delays[-1] > 0.5
-    assert all(viewer.size > 0.05 * recorder.size for viewer in listeners)
+    consumer = listeners[0]
+    assert consumer.delays[-1] > 0.5
+    assert all(viewer.size > 0.05 * consumer.size for viewer in listeners)
     await asyncio.sleep(12)
     for listener in listeners:
         listener.messages.clear()
     await asyncio.sleep(3)
-    assert recorder.delays[-1] < 0.3
-    assert recorder.subscription.missed == 0
-    assert all(viewer.size == recorder.size for viewer in listeners)
+    assert consumer.delays[-1] < 0.3
+    assert consumer.subscription.missed == 0
+    assert all(viewer.size == consumer.size for viewer in listeners)
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cam
     ],
 )
 @simulated
-async def test_a_recorder_catches_up_on_a_nearly_full_link(
+async def test_a_consumer_catches_up_on_a_nearly_full_link(
     world, rate, load, cameras, size, viewers, seconds
 ):
     listeners = await join_filming(world, rate, load, cameras, size, viewers)
@@ -80,9 +80,9 @@ async def test_a_recorder_catches_up_on_a_nearly_full_link(
         assert listener.messages
         listener.messages.clear()
     await asyncio.sleep(3)
-    recorder = listeners[0]
-    assert recorder.delays[-1] < 0.1 + 1.1 * cameras * size / rate
-    assert all(viewer.size == recorder.size for viewer in listeners)
+    consumer = listeners[0]
+    assert consumer.delays[-1] < 0.1 + 1.1 * cameras * size / rate
+    assert all(viewer.size == consumer.size for viewer in listeners)
 
 
 LATEST = ("cam/", {"latest": True})
@@ -91,7 +91,7 @@ PATIENT = ("cam/", {"max_age": 30})
 
 
 @pytest.mark.parametrize(
-    ("front_size", "rear_size", "recorded", "viewed"),
+    ("front_size", "rear_size", "consumed", "viewed"),
     [
         (46_000, 18_000, ["cam/front"], [LATEST]),
         (46_000, 18_000, ["cam/front"], [FRESH]),
@@ -110,14 +110,14 @@ PATIENT = ("cam/", {"max_age": 30})
         (30_000, 30_000, ["cam/"], [PATIENT, LATEST, LATEST]),
         (42_000, 20_000, ["cam/front"], [("cam/", {"max_age": 5}), ("cam/rear", {"latest": True})]),
         (42_000, 9000, ["cam/front", "cam/rear"], [PATIENT, ("cam/front", {"latest": True})]),
-        # Small messages of both topics form one batch, which the recorder cannot share.
+        # Small messages of both topics form one batch, which the consumer cannot share.
         (15_000, 15_500, ["cam/rear"], [LATEST, *[("", {"max_age": age}) for age in (1, 2, 3, 4, 5)]]),
         # The link cannot carry what the viewer wants.
         (46_000, 60_000, ["cam/front"], [PATIENT]),
     ],
 )
 @simulated
-async def test_recorders_catch_up_next_to_any_viewers(world, front_size, rear_size, recorded, viewed):
+async def test_consumers_catch_up_next_to_any_viewers(world, front_size, rear_size, consumed, viewed):
     async def film_both(node):
         while True:
             await node.publish("cam/front", bytes(front_size))
@@ -125,16 +125,16 @@ async def test_recorders_catch_up_next_to_any_viewers(world, front_size, rear_si
             await asyncio.sleep(0.2)
 
     _, station = await start_late_station(world, 400_000, film_both)
-    recorders = [await Listener.start(station, pattern) for pattern in recorded]
+    consumers = [await Listener.start(station, pattern) for pattern in consumed]
     viewers = [await Listener.start(station, pattern, **options) for pattern, options in viewed]
     await asyncio.sleep(30)
     for viewer in viewers:
         viewer.messages.clear()
     await asyncio.sleep(3)
-    for recorder in recorders:
-        assert recorder.delays[-1] < 0.7
-        assert recorder.longest_gap < 3
-        assert recorder.subscription.missed == 0
+    for consumer in consumers:
+        assert consumer.delays[-1] < 0.7
+        assert consumer.longest_gap < 3
+        assert consumer.subscription.missed == 0
     assert all(viewer.messages for viewer in viewers)
     assert {message.topic for message in viewers[0].messages} == {"cam/front", "cam/rear"}
 
@@ -177,13 +177,13 @@ async def test_a_light_plain_subscription_does_not_wait_for_the_backlog_of_a_wid
 
 @pytest.mark.parametrize(("load", "max_gap"), [(0.86, 2.2), (0.94, 0.5)])
 @simulated
-async def test_a_viewer_stays_fresh_whether_or_not_its_recorder_can_catch_up(world, load, max_gap):
-    recorder, viewer = await join_filming(world, 400_000, load, 1, 24_000, [{"latest": True}])
+async def test_a_viewer_stays_fresh_whether_or_not_its_consumer_can_catch_up(world, load, max_gap):
+    consumer, viewer = await join_filming(world, 400_000, load, 1, 24_000, [{"latest": True}])
     await asyncio.sleep(5)
     viewer.delays.clear()
     viewer.arrivals.clear()
     await asyncio.sleep(25)
-    assert recorder.delays[-1] > 0.8
+    assert consumer.delays[-1] > 0.8
     assert max(viewer.delays) < 0.5
     assert viewer.longest_gap < max_gap
 
@@ -197,18 +197,18 @@ async def test_a_viewer_of_small_messages_yields_without_long_pauses(world):
     robot.run(repeat(robot.node, "drive", 4000, 0.05))
     await asyncio.sleep(3)
     station = await world.host("station", lan).start_node()
-    recorder = await Listener.start(station, "")
+    consumer = await Listener.start(station, "")
     await Listener.start(station, "cam/", latest=True)
     commands = await Listener.start(station, "drive", max_age=0.5)
     await asyncio.sleep(4)
     commands.arrivals.clear()
     await asyncio.sleep(10)
-    assert 1 < recorder.delays[-1] < 3
+    assert 1 < consumer.delays[-1] < 3
     assert commands.longest_gap < 0.5
 
 
 @simulated
-async def test_many_light_viewers_do_not_leave_a_recorder_ever_further_behind(world):
+async def test_many_light_viewers_do_not_leave_a_consumer_ever_further_behind(world):
     lan = world.link()
     robot = await world.host("robot", lan).start_node()
     robot.host.interface.bandwidth = 400_000
@@ -217,31 +217,31 @@ async def test_many_light_viewers_do_not_leave_a_recorder_ever_further_behind(wo
     station = await world.host("station", lan).start_node()
     for camera in range(40):
         await Listener.start(station, f"cam/{camera}", exact=True, latest=True)
-    recorder = await Listener.start(station, "cam/")
+    consumer = await Listener.start(station, "cam/")
     await asyncio.sleep(70)
-    assert recorder.delays[-1] < 6
+    assert consumer.delays[-1] < 6
 
 
 @simulated
-async def test_a_light_viewer_never_yields_to_its_recorder(world):
+async def test_a_light_viewer_never_yields_to_its_consumer(world):
     lan = world.link()
     robot = await world.host("robot", lan).start_node()
     robot.host.interface.bandwidth = 400_000
     robot.run(film_together(robot.node, 1, 24_000, 0.07))
     await asyncio.sleep(3)
     station = await world.host("station", lan).start_node()
-    recorder = await Listener.start(station, "")
+    consumer = await Listener.start(station, "")
     await Listener.start(station, "cam/", latest=True)
     alarms = await Listener.start(station, "alarm", max_age=0.5)
     await asyncio.sleep(2)
     await robot.run(raise_alarms(robot.node, 80))
-    assert recorder.delays[-1] > 1
+    assert consumer.delays[-1] > 1
     assert len(alarms.messages) == 80
     assert max(alarms.delays) < 0.2
 
 
 async def fall_behind(world, streams, viewed):
-    """Return a recorder of `robot/` and some viewers, after an outage. A stream is a topic, a size and an interval."""
+    """Return a consumer of `robot/` and some viewers, after an outage. A stream is a topic, a size and an interval."""
 
     async def publish(node):
         await asyncio.gather(*(repeat(node, *stream) for stream in streams))
@@ -267,23 +267,23 @@ async def fall_behind(world, streams, viewed):
     ],
 )
 @simulated
-async def test_a_recorder_catches_up_next_to_a_viewer_of_rare_large_messages(world, streams, patterns):
-    recorder, *_ = await fall_behind(world, streams, [(pattern, {"latest": True}) for pattern in patterns])
+async def test_a_consumer_catches_up_next_to_a_viewer_of_rare_large_messages(world, streams, patterns):
+    consumer, *_ = await fall_behind(world, streams, [(pattern, {"latest": True}) for pattern in patterns])
     await asyncio.sleep(150)
-    recorder.delays.clear()
+    consumer.delays.clear()
     await asyncio.sleep(30)
-    assert min(recorder.delays) < 3
+    assert min(consumer.delays) < 3
 
 
 @simulated
 async def test_a_large_message_does_not_silence_the_small_ones_of_a_light_viewer(world):
     streams = [("robot/cam", 26_000, 0.2), ("robot/plan/pose", 50, 0.1), ("robot/plan/path", 300_000, 40)]
     viewed = [("robot/cam", {"latest": True}), ("robot/plan/", {"latest": True})]
-    recorder, _, plan = await fall_behind(world, streams, viewed)
+    consumer, _, plan = await fall_behind(world, streams, viewed)
     await asyncio.sleep(15)
     plan.arrivals.clear()
     await asyncio.sleep(30)
-    assert recorder.delays[-1] > 1
+    assert consumer.delays[-1] > 1
     assert plan.longest_gap < 6
 
 
@@ -302,12 +302,12 @@ async def test_a_viewer_of_a_twentieth_of_the_link_counts_as_light(world, stream
         ("lidar", {"latest": True}),
         ("robot/drive", {"max_age": max_age}),
     ]
-    recorder, *_, commands = await fall_behind(world, streams, viewed)
+    consumer, *_, commands = await fall_behind(world, streams, viewed)
     await asyncio.sleep(15)
     lost = commands.accounted - len(commands.messages)
     size = commands.size
     await asyncio.sleep(30)
-    assert recorder.delays[-1] > 1
+    assert consumer.delays[-1] > 1
     assert commands.accounted - len(commands.messages) == lost
     assert commands.size - size >= 240_000
 
@@ -325,7 +325,7 @@ async def test_many_small_viewers_do_not_take_the_share_of_the_others(world, sen
     )
     robot.run(measure(robot.node))
     robot.run(repeat(robot.node, "drive", 400, 0.05))
-    recorder = await Listener.start(station, "")
+    consumer = await Listener.start(station, "")
     for sensor in range(50):
         await Listener.start(station, f"sensor/{sensor}", exact=True, latest=True)
     camera = await Listener.start(station, "cam/", latest=True)
@@ -333,38 +333,38 @@ async def test_many_small_viewers_do_not_take_the_share_of_the_others(world, sen
     await asyncio.sleep(5)
     expired = commands.subscription.expired
     await asyncio.sleep(10)
-    assert recorder.delays[-1] > 0.7
+    assert consumer.delays[-1] > 0.7
     assert camera.longest_gap < (3 if all_fit else 9)
     if all_fit:
         assert commands.subscription.expired == expired
 
 
 @simulated
-async def test_a_recorder_of_less_than_half_of_the_link_never_waits_for_viewers(world):
+async def test_a_consumer_of_less_than_half_of_the_link_never_waits_for_viewers(world):
     robot, station = await start_late_station(world, 400_000, lambda node: repeat(node, "drive", 5000, 0.05))
-    recorder = await Listener.start(station, "drive")
+    consumer = await Listener.start(station, "drive")
     for options in ({"max_age": 5}, {"latest": True}, {"max_age": 2}):
         await Listener.start(station, "", **options)
     await asyncio.sleep(10)
     robot.run(repeat(robot.node, "map", 2_000_000, 20))
-    recorder.delays.clear()
+    consumer.delays.clear()
     await asyncio.sleep(35)
-    assert max(recorder.delays) < 0.5
+    assert max(consumer.delays) < 0.5
 
 
 @simulated
-async def test_viewers_of_a_topic_that_is_not_recorded_never_yield(world):
+async def test_viewers_of_a_topic_that_is_not_consumed_never_yield(world):
     robot, station = await start_late_station(
         world, 400_000, lambda node: repeat(node, "cam/0", 24_000, 0.085)
     )
     robot.run(repeat(robot.node, "drive", 2400, 0.05))
-    recorder = await Listener.start(station, "cam/")
+    consumer = await Listener.start(station, "cam/")
     await Listener.start(station, "", latest=True)
     commands = await Listener.start(station, "drive", max_age=0.5)
     await asyncio.sleep(3)
     expired = commands.subscription.expired
     await asyncio.sleep(8)
-    assert recorder.delays[-1] > 0.7
+    assert consumer.delays[-1] > 0.7
     assert commands.subscription.expired == expired
 
 
@@ -391,15 +391,15 @@ async def test_a_viewer_keeps_most_messages_next_to_an_upload_in_parts(world):
 
 @pytest.mark.parametrize(("interval", "fits"), [(0.1, True), (0.01, False)])
 @simulated
-async def test_backpressure_stops_neither_a_recorder_nor_its_viewer(world, monkeypatch, interval, fits):
+async def test_backpressure_stops_neither_a_consumer_nor_its_viewer(world, monkeypatch, interval, fits):
     monkeypatch.setattr("covey.mesh.topics.log.budget._THROTTLING_BYTES", 100_000)
     _, station = await start_late_station(
         world, 400_000, lambda node: repeat(node, "cam/0", 24_000, interval, wait=True)
     )
-    recorder = await Listener.start(station, "cam/")
+    consumer = await Listener.start(station, "cam/")
     viewer = await Listener.start(station, "cam/", latest=True)
     await asyncio.sleep(40)
     viewer.messages.clear()
     await asyncio.sleep(10)
-    assert (recorder.delays[-1] < 0.3) == fits
+    assert (consumer.delays[-1] < 0.3) == fits
     assert viewer.size > 0.2 * 400_000 * 10
