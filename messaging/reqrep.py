@@ -395,15 +395,18 @@ class Rep(_Lockstep):
         if type(data) is not bytes or not self.exchange_send(data):
             self._send_reply([as_payload(data)])
 
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Answer the last request with several frames."""
         message = as_message(frames)
         self._send_reply([message] if isinstance(message, bytes) else message)
 
+    @fast_path("send")
     def send_nowait(self, data: Payload) -> None:
         """Answer the last request with one frame, without waiting."""
         self._send_reply([as_payload(data)])
 
+    @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Answer the last request with several frames, without waiting."""
         message = as_message(frames)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from covey.marks import fast_path
 from covey.options import Option
 from covey.transports.link import Message
 
@@ -149,18 +150,22 @@ class XSub(_Subscriber):
         is_multicast = pipe.properties is not None and pipe.properties.everybody
         return super().pipe_received(pipe, messages) if is_multicast else messages
 
+    @fast_path("send")
     async def send(self, data: Payload) -> None:
         """Send byte 01 or 00 and a topic, or another message, to the publishers."""
         self.send_nowait(data)
 
+    @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send a multipart message to the publishers."""
         self.send_multipart_nowait(frames)
 
+    @fast_path("send")
     def send_nowait(self, data: Payload) -> None:
         """Send byte 01 or 00 and a topic, or another message, to the publishers, without waiting."""
         self._upstream(as_payload(data))
 
+    @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Send a multipart message to the publishers, without waiting."""
         self._upstream(as_message(frames))

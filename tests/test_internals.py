@@ -26,10 +26,10 @@ def test_a_loop_can_be_the_running_one_without_running():
     with closing(asyncio.new_event_loop()) as loop:
         internals.set_running_loop(loop)
         try:
-            assert asyncio.get_running_loop() is loop
+            assert asyncio.get_running_loop() is internals.running_loop_or_none() is loop
         finally:
             internals.set_running_loop(None)
-    assert running_loop() is None
+    assert running_loop() is internals.running_loop_or_none() is None
 
 
 async def test_a_task_can_stop_being_the_current_one():

@@ -26,6 +26,9 @@ T = TypeVar("T")
 set_running_loop: Final = asyncio._set_running_loop
 """Makes a loop the running one of this thread. Otherwise only `run_forever` does that, at the cost of an iteration."""
 
+running_loop_or_none: Final = asyncio._get_running_loop
+"""Returns this thread's running loop, or None. The public function raises instead, which is far slower."""
+
 staggered_race: Final = asyncio.staggered.staggered_race
 """Starts attempts at intervals until one succeeds. `create_connection` does so too, but only with its own sockets."""
 

@@ -23,6 +23,8 @@ from covey.blocking import messages
                 covey.Pair,
                 covey.Pub,
                 covey.XPub,
+                covey.XSub,
+                covey.Rep,
                 covey.Scatter,
             )
         ],

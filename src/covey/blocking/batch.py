@@ -65,6 +65,7 @@ class Batch(list[Any]):
 
     Attributes:
         limit: the number of messages that the batch may have; 0 while it is closed.
+        last_sent: the monotonic time at which the socket last sent a message or a batch.
         min_burst_length: the number of messages in a row after which the batch opens.
     """
 
@@ -75,11 +76,11 @@ class Batch(list[Any]):
         "_free_bytes",
         "_has_large",
         "_has_timer",
-        "_last_sent",
         "_loop",
         "_max_size",
         "_outlet",
         "_thread",
+        "last_sent",
         "limit",
         "min_burst_length",
         "small",
@@ -91,7 +92,7 @@ class Batch(list[Any]):
         self._asks_outlet = not outlet.takes_any_frames
         self._burst_length = 0
         self._checked_length = 0
-        self._last_sent = 0.0
+        self.last_sent = 0.0
         self._free_bytes = 0
         self._max_size = 0
         self._has_large = False
@@ -131,12 +132,12 @@ class Batch(list[Any]):
         """Count a message that has not joined the batch, and return whether it should open the next one."""
         if self.limit:
             return True
-        gap = now - self._last_sent
+        gap = now - self.last_sent
         if gap >= _MAX_PAUSE:
             self._burst_length = 0
             return False
         wait_began, wait_ended = _last_wait.times
-        waited = max(0.0, wait_ended - max(wait_began, self._last_sent))
+        waited = max(0.0, wait_ended - max(wait_began, self.last_sent))
         if gap - waited >= MAX_GAP:
             self._burst_length //= 2
             return False
@@ -145,10 +146,6 @@ class Batch(list[Any]):
             return False  # This may be the only answer to a single request.
         self._burst_length += 1
         return self._burst_length > (_MIN_ASYNC_BURST_LENGTH if is_async else self.min_burst_length)
-
-    def note_sent(self) -> None:
-        """Record that a message was sent. The time that this took is no gap in a burst."""
-        self._last_sent = monotonic()
 
     def send(self) -> None:
         """Write the batch from outside the event loop."""
@@ -193,7 +190,7 @@ class Batch(list[Any]):
         if self:
             self._has_large = True
         self._burst_length = min(self._burst_length + len(messages), _MAX_BURST_LENGTH)
-        self._last_sent = monotonic()
+        self.last_sent = monotonic()
 
     def _close(self) -> None:
         self.limit = 0
@@ -216,7 +213,7 @@ class Batch(list[Any]):
         is_closed = self._outlet.socket.closed
         if not is_closed:
             self.write()
-        is_active = len(self) > 0 or monotonic() < self._last_sent + BATCH_TICK
+        is_active = len(self) > 0 or monotonic() < self.last_sent + BATCH_TICK
         if is_active and not is_closed:
             loop.call_later(BATCH_TICK, self._on_timer)
             return

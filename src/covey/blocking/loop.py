@@ -26,7 +26,13 @@ from types import TracebackType
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import StateError
-from covey.internals import call_without_logging_lock, enter_task, leave_task, set_running_loop
+from covey.internals import (
+    call_without_logging_lock,
+    enter_task,
+    leave_task,
+    running_loop_or_none,
+    set_running_loop,
+)
 from covey.native import check_not_eventlet, in_thread, is_patched, native
 from covey.system import greenlets
 from covey.unexpected import note
@@ -656,9 +662,8 @@ _Outer = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 def _suspend_outer_loop() -> _Outer:
     """Suspend this thread's running loop and current task, because asyncio allows only one of each."""
-    try:
-        loop = asyncio.get_running_loop()
-    except RuntimeError:
+    loop = running_loop_or_none()
+    if loop is None:
         return None, None
     task = asyncio.current_task(loop)
     if task is not None:

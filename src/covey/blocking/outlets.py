@@ -12,7 +12,9 @@ from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Any, Final
 
+from covey.errors import WouldBlock
 from covey.messaging.pipe import LARGE, Pipe
+from covey.messaging.sending import as_message
 from covey.messaging.socket import Socket
 from covey.transports.link import Message
 
@@ -94,14 +96,11 @@ class _Topics(Outlet):
 
     def send(self, frames: Sequence[bytes]) -> None:
         socket = self.socket
-        if socket._has_custom_routing or socket._blocks_when_full or socket.closed:
-            socket.send_multipart_nowait(frames)
-            return
-        # The socket's own method would begin a run, which takes an iteration of the event loop to be written.
+        socket._check_open()
         socket.give_out()
-        message = frames[0] if len(frames) == 1 else [*frames]
-        for pipe in socket._table.match(frames[0]):
-            socket.offer(pipe, message)
+        # A run would take an iteration of the event loop to be written.
+        if not socket._distribute(as_message(frames), may_hold=False):
+            raise WouldBlock("a subscriber's queue is full")
 
     def room(self) -> tuple[int, int, int]:
         socket = self.socket

@@ -115,7 +115,7 @@ class BlockingSocket(Generic[S]):
             if timeout == 0:
                 raise
             self._send_later(frames, timeout)
-        self.batch.note_sent()
+        self.batch.last_sent = monotonic()  # The time that sending took is no gap in a burst.
 
     def _send_now(self, frames: Sequence[bytes], *, polls: bool, is_async: bool) -> None:
         """Send a message after those of the batch. In a long burst, it begins the next batch instead."""
@@ -193,7 +193,7 @@ class BlockingSocket(Generic[S]):
             body = self.exchange_receive()
             if body is not None:
                 return body
-        if not self.received and self.wraps_entries():
+        if not self.is_lockstep and not self.received and self.wraps_entries():
             frames: list[bytes] = cast("Any", self.socket)._unwrap(self.next_entry(timeout))
             return frames[0] if len(frames) == 1 else frames
         message: Message = self._take(self.received, timeout)
@@ -210,27 +210,24 @@ class BlockingSocket(Generic[S]):
     def _take(self, queue: deque[Any], timeout: float | None) -> Any:
         """Return the first item of `received` or `entries`, and read ahead if there is none."""
         while True:
+            if not queue:
+                self._read_ahead(queue, timeout)
             try:
                 return queue.popleft()
-            except IndexError:  # There is none, or another thread took it.
+            except IndexError:  # Another thread took it.
                 pass
-            self._read_ahead(queue, timeout)
 
     def _read_ahead(self, queue: deque[Any], timeout: float | None) -> None:
         socket: Any = self.socket
         began = monotonic()
-        if not socket.can_receive:
-            socket.check_may_receive()
-            if not self.wait(CAN_RECEIVE, timeout) and not socket.closed:
-                raise WouldBlock("no message arrived in time")
-        if queue:
-            return
         try:
-            with self.loop:
-                if queue is self.entries:
-                    self._read_entries()
-                else:
-                    queue.extend(socket.recv_many_nowait())
+            if not socket.can_receive:
+                socket.check_may_receive()
+                if not self._wait(CAN_RECEIVE, timeout, queue) and not socket.closed:
+                    raise WouldBlock("no message arrived in time")
+            if not queue:
+                with self.loop:
+                    self._fill(queue)
         except BaseException:  # Ctrl-C
             if self.is_lockstep and queue:
                 socket.give_back(queue.popleft())
@@ -239,13 +236,17 @@ class BlockingSocket(Generic[S]):
             self.loop.wake()  # A waiting thread cannot see what this one has read ahead.
         note_wait(began)
 
-    def _read_entries(self) -> None:
+    def _fill(self, queue: deque[Any]) -> None:
+        """Move the socket's messages to `received` or `entries`."""
         socket: Any = self.socket
+        if queue is self.received:
+            queue.extend(socket.recv_many_nowait())
+            return
         if not socket._ready:
             socket._refill()
         if not socket._ready:
             socket._check_open()
-        self.entries.extend(socket._ready)
+        queue.extend(socket._ready)
         socket._ready.clear()
 
     def put_back(self, message: Message) -> None:
@@ -388,15 +389,23 @@ class BlockingSocket(Generic[S]):
             return CAN_RECEIVE
         if wanted == CAN_SEND and self.batch.limit:
             return CAN_SEND
-        self.send_batches(will_wait=timeout != 0)
         began = monotonic()
-        until = None if timeout is None else began + timeout
+        ready = self._wait(wanted, timeout)
+        if timeout != 0 and wanted & CAN_RECEIVE:
+            note_wait(began)
+        return ready
+
+    def _wait(self, wanted: int, timeout: float | None, queue: deque[Any] | None = None) -> int:
+        """Wait as `wait` does. What arrives may be read ahead into `queue`, which saves entering the loop again."""
+        if open_batches or self.batch:
+            self.send_batches(will_wait=timeout != 0)
+        until = None if timeout is None else monotonic() + timeout
         if self.is_lockstep and wanted & CAN_RECEIVE and timeout != 0:
             body = self.exchange_receive(timeout)
             if body is not None:
                 self.put_back(body)
                 return CAN_RECEIVE
-        ready = self._wait_for_link(wanted, until) if wanted & CAN_RECEIVE else None
+        ready = self._wait_for_link(wanted, until, queue) if wanted & CAN_RECEIVE else None
         if ready is None:
             left = None if until is None else max(0.0, until - monotonic())
             if timeout == 0:
@@ -405,11 +414,9 @@ class BlockingSocket(Generic[S]):
                 self.loop.wait(lambda: self.state & wanted or self.interruption or self.socket.closed, left)
             ready = self.state & wanted
         self.check()
-        if timeout != 0 and wanted & CAN_RECEIVE:
-            note_wait(began)
         return ready
 
-    def _wait_for_link(self, wanted: int, until: float | None) -> int | None:
+    def _wait_for_link(self, wanted: int, until: float | None, queue: deque[Any] | None) -> int | None:
         """Poll the only peer's connection directly, which takes half the time of an event loop iteration.
 
         Returns:
@@ -435,6 +442,9 @@ class BlockingSocket(Generic[S]):
                     return 0 if has_timed_out else None
                 with loop:
                     link.read()
+                    if queue is not None and self.socket.can_receive:
+                        self._fill(queue)
+                        return CAN_RECEIVE
 
     def _watch(self, link: StreamLink) -> None:
         """Register a connection and the event loop with `_poller`. The loop is readable whenever the connection is."""

@@ -116,7 +116,7 @@ def _fast_recv(sock: Any) -> Any:
 
 def _fast_send_multipart(sock: Any) -> Any:
     core = sock.core
-    add_to_batch = core.batch.add
+    batch = core.batch
     fallback = type(sock).send_multipart
     owner = ref(sock)
 
@@ -129,7 +129,7 @@ def _fast_send_multipart(sock: Any) -> Any:
         is_partial = int(flags) & _SNDMORE or core.parts
         if has_options or is_partial or core.is_closed:
             return fallback(_dereference(owner), frames, flags, copy, track, **kwargs)
-        if add_to_batch(frames):
+        if batch.limit and batch.add(frames):
             return None
         if {*map(type, frames)} != {bytes}:
             return fallback(_dereference(owner), frames, flags, copy, track)
