@@ -9,6 +9,7 @@ import pytest
 
 from tests.conftest import LanFactory
 from tests.interop.pyre_node import PyreNode
+from tests.interop.test_pyre_mesh import LEAVES_AT_ONCE
 from tests.lan import Host, Program
 from tests.mesh.conftest import RemoteFactory, remote
 
@@ -42,6 +43,13 @@ async def test_a_zyre_node_talks_with_us(remote: RemoteFactory, lan: LanFactory)
     assert (await theirs.read_json(event="SHOUT"))["text"] == "to all"
     await theirs.finish()
     assert (await ours.wait_event("Exited", name="theirs"))["reason"] == "goodbye"
+
+
+async def test_the_last_whisper_of_a_node_reaches_zyre(lan: LanFactory) -> None:
+    first, second = lan(2).hosts
+    theirs = await zyre(second, "theirs", "beacon")
+    await first.start([sys.executable, "-c", LEAVES_AT_ONCE, "WHISPER"])
+    await theirs.read_json(event="WHISPER", text="199")
 
 
 @pytest.mark.slow
