@@ -251,7 +251,7 @@ class Mask:
         if not isinstance(dumped, list):
             return [None] * len(shown)
         if len(dumped) == len(shown):
-            if Rule.RESHAPED not in field.rule or _is_same_json(self._to_json(dumped), shown):
+            if Rule.RESHAPED not in field.rule or _is_same_apart_from_none(self._to_json(dumped), shown):
                 return dumped
             if any(map(_is_secret, _leaves_of(dumped))):
                 return dumped  # The encoder must get it, to refuse its asterisks.
@@ -438,6 +438,21 @@ def _array_to_list(part: Any) -> Any:
 def _is_same_json(plain: Any, shown: Any) -> bool:
     # msgspec writes NaN as null, as some versions of pydantic do.
     return msgspec.json.encode(plain, enc_hook=str) == msgspec.json.encode(shown, enc_hook=str)
+
+
+def _is_same_apart_from_none(plain: Any, shown: Any) -> bool:
+    """Return whether a serializer has at most omitted entries that are None, as many do."""
+    return _is_same_json(plain, shown) or _is_same_json(_without_none(plain), _without_none(shown))
+
+
+def _without_none(shown: Any) -> Any:
+    if isinstance(shown, dict):
+        return {key: _without_none(item) for key, item in shown.items() if not _is_null(item)}
+    return list(map(_without_none, shown)) if isinstance(shown, list) else shown
+
+
+def _is_null(item: Any) -> bool:
+    return item is None or (isinstance(item, float) and not isfinite(item))
 
 
 def _parses_as(part: Any, shown: Any) -> bool:

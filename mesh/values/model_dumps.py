@@ -20,6 +20,7 @@ from typing import Annotated, Any, NamedTuple, TypeAlias, Union, get_args, get_o
 
 from msgspec import UNSET
 
+from .field_rules import Rule, rule_of_class
 from .iterators import IteratorReader, is_iterator, replayed
 from .masks import Mask
 from .models import SCALAR_TYPES, derived_fields, field_aliases, is_pydantic, is_root_model, pydantic_fields
@@ -291,7 +292,13 @@ def _check_subclass(value: Any, fields: list[str], dumped: dict[str, Any]) -> No
 def _own_keys(model: Any) -> Collection[str]:
     """Return the keys that are sent of a model if it is not a part of another."""
     own = _dump_fields(model)
-    return own.keys() if isinstance(own, dict) else ()
+    if not isinstance(own, dict):
+        return ()
+    kind: type = type(model)
+    if Rule.RESHAPED in rule_of_class(kind):
+        # Its JSON may omit None, which `Mask` cannot restore in a list whose records may have moved.
+        return [key for key, part in own.items() if part is not None]
+    return own.keys()
 
 
 @lru_cache(maxsize=_CACHE_SIZE)

@@ -274,6 +274,33 @@ def test_what_the_serializer_of_a_model_leaves_unchanged_keeps_its_type():
         encode_value(Series(points=[pydantic.SecretStr("open sesame"), b"\xff"]))
 
 
+def omitting_none(base):
+    import pydantic
+
+    class Sparse(base):
+        note: str | None = "none given"
+
+        @pydantic.model_serializer(mode="wrap", when_used="json")
+        def omit_none(self, handler):
+            return {name: part for name, part in handler(self).items() if part is not None}
+
+    return Sparse
+
+
+def test_records_that_only_omit_none_arrive_equal_in_a_list(caplog):
+    record = omitting_none(type(model(at=(Any, NOW), limit=(float, 0))))
+    value = model(records=(list[record], [record(at=NOW, limit=float("inf"), note=None)]))
+    assert round_trip(value, type(value)) == value
+    assert not caplog.messages
+
+
+def test_a_record_that_omits_none_is_not_taken_for_its_base_class():
+    record = omitting_none(type(model(level=(int, 0))))
+    records = [record(level=level, note=None) for level in (1, 2)]
+    value = model(records=(in_json(list[record], lambda records: records[::-1]), records))
+    assert sent(value) == {"records": [{"level": 2}, {"level": 1}]}
+
+
 SERIES = {NOW + datetime.timedelta(seconds=0.5): 1, NOW: 2, NOW + datetime.timedelta(seconds=0.7): 3}
 
 
