@@ -327,10 +327,10 @@ class Admission:
             uuid = reservation.uuid
             blocks = self.blocks(uuid)
             grants_at = self._silent_until
-            always_blocks = blocks and not self._runner.has_waited
-            # A second call would wait behind a handler that never waits, however many slots there are. A provider that
+            will_block = blocks and self._runner.is_likely_to_block
+            # A second call would wait behind a handler that blocks now, however many slots there are. A provider that
             # fails may only be free because it is broken. Both invite one call at a time, and the latter pauses first.
-            if always_blocks or self._failures.is_active:
+            if will_block or self._failures.is_active:
                 if self._promises:
                     return
                 if not blocks:

@@ -29,6 +29,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from covey import timeouts
 from covey.errors import InvalidValue, ServiceError
 from covey.logs import get_logger
 from covey.system.clock import boot_time
@@ -62,6 +63,8 @@ _PEAK_DECAY = 0.95
 _STEP_DECAY = 0.99
 """What each call leaves of the peak step. A block of 2 s is remembered for several hundred calls, because calls that
 arrive during the next one cannot be moved."""
+_RECENT_CALLS = 4
+"""After this many calls without a long step, the next call is not expected to have one."""
 _MIN_PEAK = 1e-5
 """Seconds that any call takes, even if the clock is too coarse to show it."""
 _MAX_BLOCKING_TIME = 0.5
@@ -186,6 +189,7 @@ class Runner:
         self._is_starting = False
         self._is_yielding = False
         """Whether a call is starting in an iteration of its own, which the other calls wait for."""
+        self._calls_since_block = _RECENT_CALLS
         self._short_calls = 0
         """Short calls since the last long one, up to the number that allows the most prefetching."""
         self._loop = asyncio.get_running_loop()
@@ -200,6 +204,11 @@ class Runner:
         if allow_queue:
             capacity += self._short_calls // _CALLS_PER_PREFETCH
         return capacity if capacity < MAX_CAPACITY else MAX_CAPACITY
+
+    @property
+    def is_likely_to_block(self) -> bool:
+        """Whether a handler that is known to block would do so in its next call too, and not only now and then."""
+        return not self.has_waited or self._calls_since_block < _RECENT_CALLS
 
     def set_limit(self, limit: int) -> None:
         """Change the limit. Calls that run beyond a lower one continue."""
@@ -453,6 +462,8 @@ class Runner:
 
     def _note_blocking(self, call: Call, seconds: float) -> None:
         self.peak_step = max(self.peak_step, seconds)
+        if seconds > timeouts.SLOT.seconds:
+            self._calls_since_block = 0
         if seconds > _MAX_BLOCKING_TIME and not self._has_warned:
             self._has_warned = True
             _log.warning(
@@ -517,6 +528,7 @@ class Runner:
                 self.peak_duration *= _PEAK_DECAY
             if self.peak_step > _MIN_PEAK:
                 self.peak_step *= _STEP_DECAY
+                self._calls_since_block += 1
             if duration >= _SHORT_CALL_TIME:
                 self._short_calls = 0
             elif self._short_calls < MAX_PREFETCH * _CALLS_PER_PREFETCH:

@@ -23,8 +23,9 @@ Keeping workers busy comes first, and the order of waiting second:
 A provider *blocks* if its handler may keep the event loop for longer than it takes to move a call, which is 20 ms plus
 three round trips (`Admission.blocks`). Either of two observations shows that:
 
-- One step of the handler has taken that long. This is forgotten over several hundred calls. If the handler also waits,
-  all free slots are granted, but a caller asks each such provider only for an even share of its calls.
+- One step of the handler has taken that long. This is forgotten over several hundred calls. The provider grants one
+  slot at a time, until a handler that also waits has served a few calls without such a step. It then grants all free
+  slots, but a caller asks each such provider only for an even share of its calls.
 - The handler has never waited for anything, and its calls are not short. This is forgotten over about a hundred short
   calls. Such a provider grants one slot at a time.
 

@@ -6,6 +6,7 @@ import random
 import statistics
 import time
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
@@ -720,7 +721,7 @@ async def test_a_call_leaves_a_long_one_even_if_its_own_caller_fills_the_other_p
 def remember_block(worker, seconds):
     """Let a provider's runner know of a blocking step. It cannot time one, because a simulated step takes no time."""
     (serving,) = worker.node._runtime._dispatcher.provider._admissions
-    serving._runner.peak_step = seconds
+    serving._runner._note_blocking(SimpleNamespace(service="work"), seconds)
 
 
 @simulated
@@ -739,9 +740,32 @@ async def test_handlers_that_wait_and_then_block_share_a_batch_evenly(world):
     cluster, caller = await start(world, 4, 1, limit=8)
     for worker in cluster.workers:
         remember_block(worker, 2)
-        await cluster.occupy(caller, worker, 0.05)
+        for _ in range(4):  # From then on, it is granted all its slots.
+            await cluster.occupy(caller, worker, 0.05)
     names = await asyncio.gather(*[cluster.ask(caller, seconds=0.5) for _ in range(8)])
     assert sorted(Counter(names).values()) == [2] * 4
+
+
+@simulated
+async def test_a_slow_worker_that_waits_and_then_blocks_in_each_call_gets_no_even_share(world):
+    async def serve(name, seconds):
+        async def fetch_and_compute(call):
+            await asyncio.sleep(0.01)
+            time.sleep(seconds)  # noqa: ASYNC251
+            remember_block(worker, seconds)
+            await asyncio.sleep(0)
+            return name
+
+        worker = await world.host(name, cluster.lan).start_node(name)
+        await worker.enter(worker.call(worker.node.serve, "work", fetch_and_compute, drain=0))
+        cluster.workers.append(worker)
+
+    cluster = Cluster(world)
+    for name, seconds in {"fast": 0.1, "quick": 0.1, "slow": 0.4}.items():
+        await serve(name, seconds)
+    caller = await cluster.caller()
+    names = await asyncio.gather(*[cluster.ask(caller) for _ in range(45)])
+    assert names.count("slow") <= 8
 
 
 @pytest.mark.parametrize("way", ["call", "stream"])
