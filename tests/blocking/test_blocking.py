@@ -105,6 +105,22 @@ def test_a_proxy_runs_in_a_thread() -> None:
         assert not thread.is_alive()
 
 
+def test_a_proxy_begins_with_the_messages_that_were_read_ahead() -> None:
+    with covey.Push() as push, covey.Pull() as frontend, covey.Push() as backend, covey.Pull() as pull:
+        push.connect(frontend.bind("inproc://ahead"))
+        backend.connect(pull.bind("inproc://behind"))
+        push.send_many([b"first", b"second", b"third"])
+        assert frontend.recv(timeout=60) == b"first"
+        proxy = covey.Proxy(frontend, backend)
+        thread = threading.Thread(target=proxy.run)
+        thread.start()
+        try:
+            assert [pull.recv(timeout=60) for _ in range(2)] == [b"second", b"third"]
+        finally:
+            proxy.stop()
+            thread.join(60)
+
+
 def test_a_zero_timeout_returns_a_queued_message() -> None:
     with covey.Push() as push, covey.Pull() as pull:
         push.connect(pull.bind("inproc://here"))
