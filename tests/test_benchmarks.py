@@ -132,3 +132,13 @@ def test_the_comparison_measures_a_viewer_next_to_reliable_messages_and_an_outag
     lines = [cells[0] for cells in table_of("compare", str(Path(__file__).parents[1]), "--seeds=82")]
     assert "topics, viewer's frames: the median of new over old is 1.00" in lines
     assert lines[-1] == "0 of 1 workloads are worse in some figure, 0 better"
+
+
+@pytest.mark.needs("pydantic")
+def test_the_default_workloads_have_each_outage_with_and_without_waiting():
+    from benchmarks.compare.__main__ import _DEFAULT_SEEDS, _seeds
+    from benchmarks.compare.workloads import choose
+
+    specs = map(choose, _seeds(_DEFAULT_SEEDS))
+    covered = {(spec["wait"], spec["outage"]) for spec in specs if "wait" in spec}
+    assert covered == {(wait, outage) for wait in (False, True) for outage in (0, 0.5, 3)}

@@ -24,7 +24,8 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 _ROOT = Path(__file__).parents[2]
-_LAST_RELEASE = "e159cee4"
+_LAST_RELEASE = "583fe9c1"
+_DEFAULT_SEEDS = "1-40"
 _FACTOR = 1.5
 _NEGLIGIBLE = {
     "delay, ms": 5,
@@ -151,7 +152,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         "--new", default=str(_ROOT), help="the version to compare with it (default: the working tree)"
     )
     parser.add_argument(
-        "--seeds", type=_seeds, default="1-40", help="one seed or a range (default: %(default)s)"
+        "--seeds", type=_seeds, default=_DEFAULT_SEEDS, help="one seed or a range (default: %(default)s)"
     )
     arguments = parser.parse_args(argv)
     signal.signal(signal.SIGTERM, signal.default_int_handler)

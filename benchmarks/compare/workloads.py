@@ -173,7 +173,8 @@ def choose(seed: int) -> Spec:
         "one_machine": mbit == 1000 and random.choice([False, True]),
         "wait": random.random() < 0.4,
     }
-    outage = random.choice([0, 0, 0, 0.5, 3])
+    # Outages matter most with `wait=True`, which must lose nothing in them.
+    outage = random.choice([0, 0.5, 3] if spec["wait"] else [0, 0, 0, 0.5, 3])
     return spec | {"outage": 0 if spec["one_machine"] else outage}
 
 
