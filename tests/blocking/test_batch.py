@@ -163,3 +163,14 @@ def test_messages_that_a_dish_has_read_ahead_keep_their_groups():
         assert [dish.recv(), next(dish), dish.recv_with_group()] == [b"0", b"1", ("b", b"2")]
         dish.leave("b")
         assert [dish.recv_multipart(timeout=60), dish.recv_with_group(timeout=60)] == [[b"4"], ("a", b"6")]
+
+
+@pytest.mark.parametrize(("kind", "peer_kind"), [(covey.Pub, covey.Sub), (covey.Router, covey.Dealer)])
+def test_a_socket_that_may_drop_messages_sends_no_batches_to_a_peer_in_its_process(kind, peer_kind):
+    with kind() as sender, peer_kind(routing_id=b"peer") as peer:
+        peer.connect(sender.bind("inproc://burst"))
+        sender.wait_connected(timeout=60)
+        sender._fast.batch.min_burst_length = 0
+        for _ in range(200):
+            sender.send_multipart([b"peer", b""])
+            assert not sender._fast.batch

@@ -107,6 +107,8 @@ class _Topics(Outlet):
         if getattr(socket, "xpub_manual_last_value", False):  # Each `recv` changes who gets the next message.
             return 0, 0, 0
         pipes = socket._pipes
+        if any(_may_overrun(pipe) and not self._waits_for(pipe) for pipe in pipes):
+            return 0, 0, 0
         count = min((_room(pipe) for pipe in pipes if self._waits_for(pipe)), default=_UNLIMITED)
         return count, _free_bytes([pipe for pipe in pipes if not pipe.full]), _UNLIMITED
 
@@ -177,6 +179,8 @@ class _Routes(Outlet):
         pipe = self._pipe_of(frames[0])
         if pipe is None or pipe.full or len(frames) == 1:
             return False
+        if _may_overrun(pipe):
+            return False
         if size >= LARGE and pipe.outbox:  # The queue may be close to its limit in bytes.
             return False
         return ahead + 1 < pipe.room and not 0 < pipe.peer_max_frame_size < size
@@ -232,6 +236,11 @@ _OUTLETS: Final[dict[str, type[Outlet]]] = {
 def outlet_of(socket: Socket) -> Outlet:
     """Return the outlet for a socket's type."""
     return _OUTLETS.get(socket.socket_type, Outlet)(socket)
+
+
+def _may_overrun(pipe: Pipe) -> bool:
+    """Return whether the peer is in this process, where batches would fill its queue before it gets the GIL."""
+    return pipe.endpoint.startswith("inproc://") and pipe._limits.sent < _UNLIMITED
 
 
 def _room(pipe: Pipe) -> int:
