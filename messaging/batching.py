@@ -58,7 +58,7 @@ class Batcher:
         self._is_yielding = False
         self._has_waited = False  # whether the program has let its loop run since a batch was last due
         self._unbatched = 0  # number of further messages to write singly
-        self._flushed_at = 0.0  # when a batch was last due
+        self._flushed_at = 0.0
         self.due = 0.0
         self.must_yield = False
 
@@ -102,8 +102,7 @@ class Batcher:
             self._has_waited = False
             self._schedule(self._loop)
             self._flush()
-        self._flushed_at = perf_counter()
-        self.due = self._flushed_at + (0 if self._unbatched else PAUSE)
+        self._restart()
 
     def _schedule(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._is_scheduled:
@@ -123,11 +122,18 @@ class Batcher:
         if not self._is_yielding:
             self._has_waited = True
             self._unbatched = 0
+        is_in_time = bool(self._held) and perf_counter() < self.due
         try:
             self._flush()
         finally:
             if self._held:  # One queue's error must not hold up the others.
                 self._schedule(loop)
+        if is_in_time:  # A sender that keeps yielding needs no further writes.
+            self._restart()
+
+    def _restart(self) -> None:
+        self._flushed_at = perf_counter()
+        self.due = self._flushed_at + (0 if self._unbatched else PAUSE)
 
     def _flush(self) -> None:
         held = self._held

@@ -124,7 +124,7 @@ class Publisher(AddressedSender):
         """Send a multipart message; the first frame is the topic."""
         message = as_message(frames)
         run = self._run
-        last_frame = message if isinstance(message, bytes) else message[-1]
+        last_frame = message[-1] if type(message) is list else message
         fits_run = len(run.messages) < run.open_until and len(last_frame) < LARGE
         if fits_run and perf_counter() < self._batcher.due:
             run.messages.append(message)

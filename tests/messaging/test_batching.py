@@ -217,3 +217,16 @@ async def test_a_worker_that_never_waits_completes_its_handshake(stack, clock):
             clock.compute()
             await results.send(b"x")
     assert sink.can_receive
+
+
+async def test_a_sender_that_keeps_yielding_writes_once_per_iteration(stack, clock, writes):
+    sender = await push(stack)
+    await sender.send(b"x")
+    await asyncio.sleep(0)
+    writes.clear()
+    for _ in range(5):
+        for _ in range(60):
+            clock.compute(0.000_01)
+            await sender.send(b"x")
+        await asyncio.sleep(0)
+    assert writes == [60] * 5
