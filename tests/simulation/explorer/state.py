@@ -20,7 +20,8 @@ The manual admits three kinds of disagreement, which are reported without failin
   or a program has restored a value with a date from before its own clock changed.
 - *missed will*: a broker has restored a device's value from its file, although a keeper has that device's will.
 
-Readers may differ only on a topic on which holders disagree in one of these ways.
+Readers may differ only on a topic on which holders disagree in one of these ways, or about a value that a wrong clock
+has put into the future, once its date has come.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from math import inf
 from pathlib import Path
 
 from covey.errors import NotStored
+from covey.mesh.topics.dates import MAX_CLOCK_ERROR
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
@@ -126,6 +128,8 @@ class StateScenario:
         self._has_power_failures = self._clocks.random() < 0.6
         self._misdated_at = -inf
         """When a wrong clock may last have falsified the dates of earlier values."""
+        self._postdated = {}
+        """The values that were restored with a date in the future, and when each stops ranking lowest."""
         self._writes = Writes([role for role in self._roles if role.kind == "keeper"])
         self._disputes = {}
         """The topics on which holders disagree in an accepted way at this check, each with the kind."""
@@ -262,6 +266,8 @@ class StateScenario:
                 self._dead_values.discard(value)
                 if role.clock_set_at > self._times[value]:
                     self._misdated_at = self._world.now
+                if (lead := sent - process.call(time.time)) > 0:
+                    self._postdated[value] = self._world.now + lead - MAX_CLOCK_ERROR / 1e9
                 await process.run(node.keep(topic, value, sent=sent))
             will_topic = self._will_topic(role.host.name)
             await process.run(node.last_words(will_topic, self._new_will(role, will_topic), always=True))
@@ -522,7 +528,7 @@ class StateScenario:
             values = {topic: value for topic, value in values.items() if value}
             for topic in sorted({*values, *current}):
                 if values.get(topic) != current.get(topic):
-                    self._differ(topic, f"{reader} has {values.get(topic)}", current.get(topic))
+                    self._differ(topic, reader, values.get(topic), current.get(topic))
         for topic, value in current.items():
             if value not in self._times:
                 self._fail(f"{value} is current on {topic}, but its author is alive")
@@ -536,7 +542,7 @@ class StateScenario:
     def _check_not_outranked(self, broker, message, current):
         is_simultaneous = self._times.get(message.payload, -inf) == self._times.get(current, inf)
         if is_simultaneous and message.payload != current:
-            self._differ(message.topic, f"a client of {broker.host.name} gets {message.payload}", current)
+            self._differ(message.topic, f"a client of {broker.host.name}", message.payload, current)
 
     def _check_running(self, topic, value, current):
         published = self._times.get(current, inf)
@@ -544,10 +550,12 @@ class StateScenario:
         ours = self._times.get(value, -inf)
         has_vanished = ours > published or (ours == published and self._holder_away_until > published)
         if value != current and not (has_returned or has_vanished):
-            self._differ(topic, f"a running subscription has {value}", current)
+            self._differ(topic, "a running subscription", value, current)
 
-    def _differ(self, topic, observation, current):
-        self._report("state", f"{observation} on {topic}, but `get` has {current}", self._disputes.get(topic))
+    def _differ(self, topic, reader, value, current):
+        has_come_due = any(self._postdated.get(one, inf) <= self._world.now for one in (value, current))
+        kind = "wrong clock" if has_come_due else self._disputes.get(topic)
+        self._report("state", f"{reader} has {value} on {topic}, but `get` has {current}", kind)
 
     def _fail(self, detail):
         self._timeline.violation("state", detail)
