@@ -20,8 +20,8 @@ The manual admits three kinds of disagreement, which are reported without failin
   or a program has restored a value with a date from before its own clock changed.
 - *missed will*: a broker has restored a device's value from its file, although a keeper has that device's will.
 
-Readers may differ only on a topic on which holders disagree in one of these ways, or about a value that a wrong clock
-has put into the future, once its date has come.
+Readers may differ only on a topic on which holders disagree in one of these ways, or if the first two coincide. They
+may also differ about a value that a wrong clock has put into the future, once its date has come.
 """
 
 from __future__ import annotations
@@ -479,10 +479,15 @@ class StateScenario:
 
     def _accepted_kind(self, topic, wrong, right):
         """Return why a holder may have preferred one value to another; None if it may not."""
-        if self._writes.is_shared(topic) and (_is_will(wrong) or _is_will(right)):
+        if self._has_shared_will(topic, wrong, right):
             return "shared last words"
-        first = min(self._times.get(value, inf) for value in (wrong, right) if value)
-        return "wrong clock" if self._misdated_at >= first else None
+        return "wrong clock" if self._may_be_misdated(wrong, right) else None
+
+    def _has_shared_will(self, topic, *values):
+        return self._writes.is_shared(topic) and any(_is_will(value) for value in values if value)
+
+    def _may_be_misdated(self, *values):
+        return any(self._times.get(value, inf) <= self._misdated_at for value in values if value)
 
     def _has_missed_will(self, role, topic, held, current):
         is_from_earlier_run = self._times.get(held, inf) < self._times.get(current, inf) < role.started_at
@@ -554,7 +559,8 @@ class StateScenario:
 
     def _differ(self, topic, reader, value, current):
         has_come_due = any(self._postdated.get(one, inf) <= self._world.now for one in (value, current))
-        kind = "wrong clock" if has_come_due else self._disputes.get(topic)
+        is_doubtful = self._has_shared_will(topic, value, current) and self._may_be_misdated(value, current)
+        kind = "wrong clock" if has_come_due or is_doubtful else self._disputes.get(topic)
         self._report("state", f"{reader} has {value} on {topic}, but `get` has {current}", kind)
 
     def _fail(self, detail):
