@@ -172,6 +172,10 @@ class NodeConfig(Value):
         """Whether members authenticate with a certificate or a pinned key, which requires a connection."""
         return self.trust is not None and self.trust.has_long_term_keys
 
+    def has_certificate_problem(self) -> bool:
+        """Whether this node's own certificate is invalid, so that its peers refuse it whatever the network does."""
+        return self.trust is not None and bool(self.trust.certificate_problem())
+
     def client_security(self, public_key: bytes | None) -> Security | None:
         """Return the security settings for a connection to the owner of a key."""
         if self.trust is None or public_key is None:

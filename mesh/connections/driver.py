@@ -235,8 +235,8 @@ class PeerDriver(MembershipHost, ABC):
             return  # The peer's silence explains it.
         if record.place is None or record.is_on_tipc:
             return  # It is no covey node on an IP network.
-        if self.config.trust is not None and self.config.trust.certificate_problem():
-            return  # Its peers refuse this node, whatever the path.
+        if self.config.has_certificate_problem():
+            return  # The refusal of this node explains it.
         if has_stalled:
             self._stalls.count_stall(uuid)
         self._spawn("the check of a path", uuid, partial(self._stalls.examine, record), _MAX_EXAMINED_PATHS)

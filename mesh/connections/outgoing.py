@@ -449,7 +449,7 @@ class OutgoingConnection:
         waited = asyncio.get_running_loop().time() - self._connecting_since
         may_be_queued = has_accepted and waited < _MAX_HANDSHAKE_WAIT
         is_either_busy = was_blocked or is_busy
-        is_explained = is_either_busy or has_slowed or may_be_queued
+        is_explained = is_either_busy or has_slowed or may_be_queued or self.pool.is_refused()
         if is_explained or not self.is_unreached:
             if not self._is_up:
                 self._start_warning_timer()
@@ -479,6 +479,7 @@ class OutgoingConnections:
         silent_for: returns the seconds since a peer's last sign of life.
         round_trip: returns the seconds of a round trip to a peer.
         readdress: updates this node's address in a queued HELLO, given the peer's endpoint.
+        is_refused: returns whether all peers refuse this node, which has a warning of its own.
 
     Attributes:
         undelivered: whispers and shouts that did not reach a peer before it was gone, or may not have.
@@ -498,6 +499,7 @@ class OutgoingConnections:
         silent_for: Callable[[UUID], float] = lambda _uuid: 0.0,
         round_trip: Callable[[UUID], float] = lambda _uuid: 0.0,
         readdress: Callable[[bytes, str], list[bytes]] = lambda hello, _: [hello],
+        is_refused: Callable[[], bool] = lambda: False,
     ) -> None:
         self._tasks = tasks
         self.routing_id = routing_id
@@ -511,6 +513,7 @@ class OutgoingConnections:
         self.silent_for = silent_for
         self.round_trip = round_trip
         self.readdress = readdress
+        self.is_refused = is_refused
         self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
         self._changed = WaitQueue()

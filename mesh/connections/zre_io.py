@@ -85,6 +85,7 @@ class ZreIo:
             silent_for=self._silent_for,
             round_trip=self._table.round_trip,
             readdress=core.outbound.readdress,
+            is_refused=config.has_certificate_problem,
         )
         core.outbound.set_subscribing(subscribes=False)
 

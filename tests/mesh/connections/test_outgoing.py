@@ -225,9 +225,13 @@ async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
     assert not caplog.records
 
 
-async def test_a_peer_whose_loop_is_blocked_is_not_mistaken_for_a_firewall(caplog) -> None:
+@pytest.mark.parametrize("cause", ["silent_for", "is_refused"])
+async def test_a_blocked_peer_or_an_invalid_certificate_is_not_mistaken_for_a_firewall(caplog, cause) -> None:
     connection = connection_to("tcp://127.0.0.1:1", link := Link())
-    link.silent_for = lambda _uuid: 60.0
+    if cause == "silent_for":
+        link.silent_for = lambda _uuid: 60.0
+    else:
+        link.is_refused = lambda: True
     connection.post([b"hello", b"content"])
     connection._warn()
     assert not caplog.records
