@@ -125,8 +125,10 @@ class Retainer:
     async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:
         """Release an unconfirmed value, because another node has changed its topic. Nothing is stored here."""
         ours = self._unconfirmed.get(topic)
+        if ours is None or published < ours:  # That node may still be asking about an earlier value.
+            return False
         sender = Peer(publisher, "", "", public_key=self._host.public_key_of(publisher))
-        if ours is not None and self._access.may_receive(sender, topic.encode()):
+        if self._access.may_receive(sender, topic.encode()):
             self._release(topic, ours)
         return False
 

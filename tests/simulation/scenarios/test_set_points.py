@@ -210,6 +210,19 @@ async def test_an_unconfirmed_value_is_kept_until_a_keeper_has_it(world, tmp_pat
 
 
 @simulated
+async def test_the_later_of_two_unconfirmed_values_reaches_the_keeper(world, tmp_path):
+    house = House(world, tmp_path)
+    panel, controller = await house.node("panel"), await house.node("controller")
+    await listen(controller)  # The panel therefore keeps asking it for a confirmation.
+    assert isinstance(await retain(panel, b"18"), NotStored)
+    assert isinstance(await retain(controller, b"21"), NotStored)
+    await asyncio.sleep(15)
+    await house.keeper()
+    await asyncio.sleep(15)
+    assert await house.get() == [b"21"]
+
+
+@simulated
 async def test_an_unconfirmed_value_stays_cleared(world, tmp_path):
     house = House(world, tmp_path)
     broker, panel, shell = await house.broker(), await house.node("panel"), await house.node("shell")
