@@ -1,4 +1,4 @@
-"""Nodes of the previous release work in one mesh with current ones, in every security mode and behind NAT."""
+"""Nodes of earlier releases work in one mesh with current ones, in every security mode and behind NAT."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import pytest
 
 from covey import Secret
 from tests.lan.behind_nat import two_sites
-from tests.lan.releases import CURRENT, PREVIOUS, source_of, variables_for
+from tests.lan.releases import CURRENT, LATEST, PREVIOUS, source_of, variables_for
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.slow, pytest.mark.xdist_group("earlier releases")]
 
 PROGRAM = Path(__file__).parents[1] / "programs" / "any_release.py"
-COMMITS = {"current": CURRENT, "previous": PREVIOUS, "previous2": PREVIOUS}
+COMMITS = {"current": CURRENT, "previous": PREVIOUS, "latest": LATEST}
 """The commit that each member runs."""
 RELEASES = tuple(COMMITS)
 

@@ -1,16 +1,16 @@
-"""Callers and workers of this version and of e159cee4 share one farm."""
+"""Callers and workers of this version and of earlier ones share one farm."""
 
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.lan.releases import CURRENT, source_of, variables_for
+from tests.lan.releases import CURRENT, LATEST, PREVIOUS, source_of, variables_for
 
 pytestmark = pytest.mark.lan
 
 PROGRAM = Path(__file__).parents[1] / "programs" / "mixed_farm.py"
-RELEASES = (CURRENT, "e159cee4")
+RELEASES = (CURRENT, PREVIOUS, LATEST)
 
 
 async def test_calls_streams_and_jobs_cross_releases_and_run_once(lan, tmp_path_factory):
@@ -36,4 +36,4 @@ async def test_calls_streams_and_jobs_cross_releases_and_run_once(lan, tmp_path_
         while "done" not in (line := await worker.read_json()):
             started.append(line["started"])
     assert sorted(started) == sorted(set(answered))
-    assert len(answered) == 120
+    assert len(answered) == 60 * len(RELEASES)
