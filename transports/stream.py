@@ -356,7 +356,8 @@ class StreamLink(StreamSender):
             if self._closed or self._paused:
                 break
             self.read()
-        if self._paused and not self._batch and self._ready and not self._closed:
+        has_unread = self._paused and self._ready and not self._closed
+        if has_unread and not self._batch:
             self._discard_commands()
         else:
             self._lost(error)

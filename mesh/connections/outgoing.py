@@ -449,7 +449,8 @@ class OutgoingConnection:
         waited = asyncio.get_running_loop().time() - self._connecting_since
         may_be_queued = has_accepted and waited < _MAX_HANDSHAKE_WAIT
         is_either_busy = was_blocked or is_busy
-        is_explained = is_either_busy or has_slowed or may_be_queued or self.pool.is_refused()
+        is_slow = is_either_busy or has_slowed or may_be_queued
+        is_explained = is_slow or self.pool.is_refused()
         if is_explained or not self.is_unreached:
             if not self._is_up:
                 self._start_warning_timer()

@@ -558,7 +558,8 @@ class Scheduler(Generic[C]):
         oldest = next((call for call in self.waiting if call.candidate is not candidate), None)
         if oldest is not None:
             is_overdue = now - oldest.sent_at > self._patience * 2**oldest.moves + 2 * candidate.grant_delay
-            if is_overdue or (has_room and not (has_unsent or is_turn)):
+            is_slot_spare = has_room and not (has_unsent or is_turn)
+            if is_overdue or is_slot_spare:
                 del self.waiting[oldest]
                 oldest.target = candidate
                 self._caller.use_vacancy(candidate.peer, self.service)

@@ -1,4 +1,4 @@
-"""Who may connect to a socket: `inproc://`, ZAP handlers and filters."""
+"""Access control of the backend: `inproc://`, ZAP handlers and filters."""
 
 from __future__ import annotations
 

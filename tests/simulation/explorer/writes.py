@@ -1,4 +1,4 @@
-"""Who has written what on each topic, for the invariant that the last write of a topic's only writer wins.
+"""Records the writes on each topic, for the invariant that the last write of a topic's only writer wins.
 
 A write may vanish with its writer. It must count only while that runs, or while a keeper runs that had time to get it.
 """

@@ -109,13 +109,10 @@ class KeptValues:
 
     def _remove_replaced(self, successor: TopicMessage[Any]) -> None:
         """Drop the earlier values of `retain`. Their writers have released them, so only a keeper brings one back."""
+        if not successor.keep:
+            return
         for node, value in [*self._by_topic.get(successor.topic, {}).items()]:
-            if (
-                is_retained(value)
-                and successor.keep
-                and is_newer(successor, value)
-                and not is_same(successor, value)
-            ):
+            if is_retained(value) and is_newer(successor, value) and not is_same(successor, value):
                 self._remove(value.topic, node)
 
     def _remove(self, topic: str, node: UUID) -> None:
