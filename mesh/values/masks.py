@@ -442,13 +442,16 @@ def _is_same_json(plain: Any, shown: Any) -> bool:
 
 def _is_same_apart_from_none(plain: Any, shown: Any) -> bool:
     """Return whether a serializer has at most omitted entries that are None, as many do."""
-    return _is_same_json(plain, shown) or _is_same_json(_without_none(plain), _without_none(shown))
+    # The second comparison is by value, because the JSON of a float field shows a default of 0 as 0.0.
+    return _is_same_json(plain, shown) or bool(_without_none(plain) == _without_none(shown))
 
 
 def _without_none(shown: Any) -> Any:
     if isinstance(shown, dict):
         return {key: _without_none(item) for key, item in shown.items() if not _is_null(item)}
-    return list(map(_without_none, shown)) if isinstance(shown, list) else shown
+    if isinstance(shown, list):
+        return list(map(_without_none, shown))
+    return None if _is_null(shown) else shown
 
 
 def _is_null(item: Any) -> bool:

@@ -279,6 +279,7 @@ def omitting_none(base):
 
     class Sparse(base):
         note: str | None = "none given"
+        offset: float = 0  # The Python dump has an int here, and the JSON a float.
 
         @pydantic.model_serializer(mode="wrap", when_used="json")
         def omit_none(self, handler):
@@ -298,7 +299,7 @@ def test_a_record_that_omits_none_is_not_taken_for_its_base_class():
     record = omitting_none(type(model(level=(int, 0))))
     records = [record(level=level, note=None) for level in (1, 2)]
     value = model(records=(in_json(list[record], lambda records: records[::-1]), records))
-    assert sent(value) == {"records": [{"level": 2}, {"level": 1}]}
+    assert sent(value) == {"records": [{"level": 2, "offset": 0}, {"level": 1, "offset": 0}]}
 
 
 SERIES = {NOW + datetime.timedelta(seconds=0.5): 1, NOW: 2, NOW + datetime.timedelta(seconds=0.7): 3}
