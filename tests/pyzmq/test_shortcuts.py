@@ -89,3 +89,19 @@ def test_a_manual_subscription_applies_to_the_sender_of_the_last_received_one(ba
         context.destroy(0)
     """
     assert backend.run(program) == "[b'a', b'b']"
+
+
+def test_a_temporary_shadow_sends_and_receives(backend):
+    program = """
+    import asyncio, zmq.asyncio
+    async def use_asyncio(push, pull):
+        arrival = zmq.asyncio.Socket.from_socket(pull).recv_multipart()
+        await zmq.asyncio.Socket.from_socket(push).send(bytearray(b"second"))
+        return await arrival
+    with zmq.Context() as context, context.socket(zmq.PUSH) as push, context.socket(zmq.PULL) as pull:
+        pull.bind("inproc://shadows")
+        push.connect("inproc://shadows")
+        zmq.Socket.shadow(push).send(bytearray(b"first"))
+        print(zmq.Socket.shadow(pull).recv(), asyncio.run(use_asyncio(push, pull)))
+    """
+    assert backend.run(program) == "b'first' [b'second']"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from asyncio import Future, get_running_loop
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from errno import ENOTSOCK
 from typing import Any
 from weakref import ref
@@ -24,37 +24,53 @@ from .errors import translated
 
 _SNDMORE = int(Flag.SNDMORE)
 _DONTWAIT = int(Flag.DONTWAIT)
+_Owner = Callable[[], Any]
 
 
 def add_shortcuts(sock: Any) -> None:
     """Add fast versions of its class's methods to a socket."""
     kind = type(sock)
+    is_async = kind is getattr(sys.modules.get("zmq.asyncio"), "Socket", None)
+    owner = _reference(sock, kind if is_async else zmq.Socket)
     if kind.send is zmq.Socket.send:
-        sock.__dict__["send"] = _fast_send(sock)
+        sock.__dict__["send"] = _fast_send(sock, owner)
         if kind.send_multipart is zmq.Socket.send_multipart:
-            sock.__dict__["send_multipart"] = _fast_send_multipart(sock)
-    asynchronous = sys.modules.get("zmq.asyncio")
-    if asynchronous is not None and kind is getattr(asynchronous, "Socket", None):
-        sock.__dict__.update(_async_senders(sock))
-        sock.__dict__.update(_async_receivers(sock))
+            sock.__dict__["send_multipart"] = _fast_send_multipart(sock, owner)
+    if is_async:
+        sock.__dict__.update(_async_senders(sock, owner))
+        sock.__dict__.update(_async_receivers(sock, owner))
     if kind.recv is zmq.Socket.recv:
-        sock.__dict__["recv"] = _fast_recv(sock)
+        sock.__dict__["recv"] = _fast_recv(sock, owner)
         if kind.recv_multipart is zmq.Socket.recv_multipart:
-            sock.__dict__["recv_multipart"] = _fast_recv_multipart(sock)
+            sock.__dict__["recv_multipart"] = _fast_recv_multipart(sock, owner)
 
 
-def _dereference(owner: ref[Any]) -> Any:
-    sock = owner()
-    if sock is None:
-        raise ZMQError(ENOTSOCK, "the socket was closed, because it is no longer referenced")
-    return sock
+def _reference(sock: Any, shadow_class: Any) -> _Owner:
+    """Return a function that returns the socket, but does not keep it from being closed by its last reference.
+
+    A temporary shadow, as in `Socket.shadow(other).recv()`, is gone before its function runs, so a new one replaces it.
+    """
+    core = sock.core
+    original = ref(sock)
+    replacement = None
+
+    def owner() -> Any:
+        nonlocal replacement
+        if (sock := original()) is not None:
+            return sock
+        if core.is_closed:
+            raise ZMQError(ENOTSOCK, "the socket was closed, because it is no longer referenced")
+        if replacement is None:
+            replacement = shadow_class.shadow(core.number)
+        return replacement
+
+    return owner
 
 
-def _fast_send(sock: Any) -> Any:
+def _fast_send(sock: Any, owner: _Owner) -> Any:
     core = sock.core
     batch = sock.core.batch
     fallback = type(sock).send
-    owner = ref(sock)
     append = batch.append
 
     def send(
@@ -76,7 +92,7 @@ def _fast_send(sock: Any) -> Any:
                 return None
         has_options = not copy or track or routing_id is not None or group is not None
         if type(data) is not bytes or has_options or core.is_closed:
-            return fallback(_dereference(owner), data, flags, copy, track, routing_id, group)
+            return fallback(owner(), data, flags, copy, track, routing_id, group)
         with translated:
             core.send_frame(data, int(flags))
         return None
@@ -84,11 +100,10 @@ def _fast_send(sock: Any) -> Any:
     return send
 
 
-def _fast_recv(sock: Any) -> Any:
+def _fast_recv(sock: Any, owner: _Owner) -> Any:
     received = sock.core.received
     unread_frames = sock.core.unread_frames
     fallback = type(sock).recv
-    owner = ref(sock)
     core = sock.core
     is_lockstep = sock.core.is_lockstep
 
@@ -109,16 +124,15 @@ def _fast_recv(sock: Any) -> Any:
                 return message
             unread_frames.extend(message[1:])
             return message[0]
-        return fallback(_dereference(owner), flags, copy, track)
+        return fallback(owner(), flags, copy, track)
 
     return recv
 
 
-def _fast_send_multipart(sock: Any) -> Any:
+def _fast_send_multipart(sock: Any, owner: _Owner) -> Any:
     core = sock.core
     batch = core.batch
     fallback = type(sock).send_multipart
-    owner = ref(sock)
 
     def send_multipart(
         msg_parts: Sequence[Any], flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any
@@ -128,11 +142,11 @@ def _fast_send_multipart(sock: Any) -> Any:
         has_options = not copy or track or kwargs
         is_partial = int(flags) & _SNDMORE or core.parts
         if has_options or is_partial or core.is_closed:
-            return fallback(_dereference(owner), frames, flags, copy, track, **kwargs)
+            return fallback(owner(), frames, flags, copy, track, **kwargs)
         if batch.limit and batch.add(frames):
             return None
         if {*map(type, frames)} != {bytes}:
-            return fallback(_dereference(owner), frames, flags, copy, track)
+            return fallback(owner(), frames, flags, copy, track)
         with translated:
             core.send_frames(frames, int(flags))
         return None
@@ -140,16 +154,15 @@ def _fast_send_multipart(sock: Any) -> Any:
     return send_multipart
 
 
-def _fast_recv_multipart(sock: Any) -> Any:
+def _fast_recv_multipart(sock: Any, owner: _Owner) -> Any:
     core = sock.core
     received = core.received
     fallback = type(sock).recv_multipart
-    owner = ref(sock)
 
     def recv_multipart(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a message; see pyzmq's documentation."""
         if not copy or core.unread_frames or core.is_closed:
-            return fallback(_dereference(owner), flags, copy, track)
+            return fallback(owner(), flags, copy, track)
         if received:
             try:
                 message = received.popleft()
@@ -168,15 +181,14 @@ def _finished(result: Any) -> Future[Any]:
     return future
 
 
-def _async_senders(sock: Any) -> dict[str, Any]:
+def _async_senders(sock: Any, owner: _Owner) -> dict[str, Any]:
     core = sock.core
     batch = core.batch
     kind = type(sock)
-    owner = ref(sock)
 
     def try_send(frames: list[Any], flags: int) -> bool:
         """Send a message if that needs no wait and causes no error. pyzmq's methods handle those cases."""
-        sock = _dereference(owner)
+        sock = owner()
         # A message must not overtake those that wait in pyzmq's own queue.
         if sock._send_futures or int(flags) & _SNDMORE or core.parts:
             return False
@@ -199,7 +211,7 @@ def _async_senders(sock: Any) -> dict[str, Any]:
         has_options = not copy or track or kwargs
         if not has_options and try_send([data], flags):
             return _finished(None)
-        return kind.send(_dereference(owner), data, flags, copy, track, **kwargs)
+        return kind.send(owner(), data, flags, copy, track, **kwargs)
 
     def send_multipart(
         msg_parts: Any, flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any
@@ -208,30 +220,29 @@ def _async_senders(sock: Any) -> dict[str, Any]:
         has_options = not copy or track or kwargs
         if not has_options and type(msg_parts) in (list, tuple) and try_send(msg_parts, flags):
             return _finished(None)
-        return kind.send_multipart(_dereference(owner), msg_parts, flags, copy, track, **kwargs)
+        return kind.send_multipart(owner(), msg_parts, flags, copy, track, **kwargs)
 
     return {"send": send, "send_multipart": send_multipart}
 
 
-def _async_receivers(sock: Any) -> dict[str, Any]:
+def _async_receivers(sock: Any, owner: _Owner) -> dict[str, Any]:
     core = sock.core
     kind = type(sock)
-    owner = ref(sock)
 
     def is_read_ahead() -> bool:
         """Return whether the next message is at hand. Calls that already wait in pyzmq's own queue come first."""
-        return bool(core.received or core.entries) and not _dereference(owner)._recv_futures
+        return bool(core.received or core.entries) and not owner()._recv_futures
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
         if copy and is_read_ahead():
-            return _finished(_dereference(owner)._shadow_sock.recv(_DONTWAIT))
-        return kind.recv(_dereference(owner), flags, copy, track)
+            return _finished(owner()._shadow_sock.recv(_DONTWAIT))
+        return kind.recv(owner(), flags, copy, track)
 
     def recv_multipart(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a message; see pyzmq's documentation."""
         if copy and is_read_ahead():
-            return _finished(_dereference(owner)._shadow_sock.recv_multipart(_DONTWAIT))
-        return kind.recv_multipart(_dereference(owner), flags, copy, track)
+            return _finished(owner()._shadow_sock.recv_multipart(_DONTWAIT))
+        return kind.recv_multipart(owner(), flags, copy, track)
 
     return {"recv": recv, "recv_multipart": recv_multipart}
