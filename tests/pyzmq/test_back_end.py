@@ -88,6 +88,21 @@ print(context.closed)
     assert _run(program) == "True"
 
 
+def test_a_monitor_reports_nothing_about_inproc(backend) -> None:
+    program = """
+        from zmq.utils.monitor import recv_monitor_message
+        context = zmq.Context()
+        pull, push = context.socket(zmq.PULL), context.socket(zmq.PUSH)
+        monitor = pull.get_monitor_socket()
+        pull.bind("inproc://quiet")
+        push.connect("inproc://quiet")
+        pull.bind("tcp://127.0.0.1:*")
+        print(recv_monitor_message(monitor)["endpoint"] == pull.last_endpoint)
+        context.destroy(0)
+    """
+    assert backend.run(program) == "True"
+
+
 def test_asyncio_sockets_keep_the_order_of_messages() -> None:
     program = """
 import asyncio, zmq.asyncio

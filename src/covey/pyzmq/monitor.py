@@ -12,6 +12,7 @@ from zmq.constants import Event, SocketType
 
 from covey.errors import AuthenticationFailed, CoveyError, PeerRefused
 from covey.messaging import events
+from covey.transports import socket_pairs
 
 if TYPE_CHECKING:
     from .core import Core
@@ -72,6 +73,8 @@ class Monitor:
             monitor._wanted = 0
 
     def _on_event(self, event: events.SocketEvent) -> None:
+        if event.endpoint.startswith(socket_pairs.SCHEME):
+            return  # libzmq reports nothing about `inproc://`, and the program would not recognize this name.
         number, value = _translate(event)
         if number & self._wanted:
             self._report(number, value, event.endpoint)
