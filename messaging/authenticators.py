@@ -19,7 +19,7 @@ from covey.security.z85 import encode_z85
 
 _log = get_logger(__name__)
 _MAX_CERTIFICATES = 100_000
-_CERTIFICATE_ENDINGS = (".key", ".cert", ".pub", ".key_secret", ".cert_secret")
+_CERTIFICATE_ENDINGS = (".key", ".cert", ".pub", ".key_secret", ".cert_secret", ".key.txt", ".cert.txt")
 _SET_ASIDE_ENDINGS = ("~", "#", ".revoked", ".disabled", ".bak", ".old", ".orig")
 _CONTINUED_NAME = re.compile(r"\.(key|cert)[^a-z0-9]")
 _Verdict = bool | str | AuthenticationReply | None

@@ -74,9 +74,18 @@ async def _accepts(folder: Path, keys: CurveKeys) -> bool:
     [
         *(
             (name, True)
-            for name in ("ann", "ann.cert", "ann.txt", "ann.key.pub", "ann.keynes", "ann.old.key")
+            for name in (
+                "ann",
+                "ann.cert",
+                "ann.txt",
+                "ann.key.pub",
+                "ann.key.txt",
+                "ann.keynes",
+                "ann.old.key",
+            )
         ),
         *((f"ann.key{ending}", False) for ending in (".revoked", "~", ".bak", ".~1~", "-old", ".2026-01-01")),
+        ("ann.key.revoked.txt", False),
     ],
 )
 async def test_a_certificate_that_was_set_aside_admits_nobody(
