@@ -106,8 +106,8 @@ class SocketOptions(OptionHolder):
         -1,
         "Timeout for any traffic after a PING; -1 for heartbeat_ivl, 0 for never. It does not run while messages wait "
         "for a peer whose machine still answers, so behind a backlog a dead peer takes longer to notice, and a "
-        "suspended one stays connected. A backlog that fits into the peer's kernel cannot be seen; rcvhwm=0 there "
-        "avoids it.",
+        "suspended one stays connected. A backlog that fits into the peer's kernel cannot be seen: the connection "
+        "is closed, and a libzmq peer may lose those messages. rcvhwm=0 at the peer avoids that.",
         unit="ms",
         number=77,
         low=-1,
