@@ -21,6 +21,23 @@ def test_frames_that_are_sent_one_by_one_stay_together_in_a_burst(backend):
     assert backend.run(program) == "True"
 
 
+@pytest.mark.parametrize(("kind", "peer_kind"), [("PUSH", "PULL"), ("REQ", "REP")])
+def test_each_tracked_message_of_a_burst_has_a_tracker(backend, kind, peer_kind):
+    program = f"""
+    with zmq.Context() as context, context.socket(zmq.{kind}) as sender, context.socket(zmq.{peer_kind}) as peer:
+        sender.sndhwm = sender.linger = 0
+        sender.connect(f"tcp://127.0.0.1:{{peer.bind_to_random_port('tcp://127.0.0.1')}}")
+        trackers = []
+        for _ in range(4000):
+            trackers.append(sender.send(b"small", copy=False, track=True))
+            if sender.type == zmq.REQ:
+                peer.send(peer.recv())
+                sender.recv()
+        print(trackers.count(None))
+    """
+    assert backend.run(program).split() == ["0"]
+
+
 @pytest.mark.parametrize("mark", [0, 10, 1000])
 def test_an_asyncio_router_answers_a_burst_in_order(backend, mark):
     program = f"""

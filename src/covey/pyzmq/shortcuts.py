@@ -82,7 +82,7 @@ def _fast_send(sock: Any, owner: _Owner) -> Any:
         group: str | None = None,
     ) -> Any:
         """Send a frame; see pyzmq's documentation."""
-        if type(data) is bytes and not flags and not core.parts:
+        if type(data) is bytes and not (flags or track or core.parts):
             if len(batch) < batch.limit and len(data) < batch.small:
                 append(data)
                 if not batch.limit:
