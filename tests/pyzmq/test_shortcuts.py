@@ -38,6 +38,23 @@ def test_each_tracked_message_of_a_burst_has_a_tracker(backend, kind, peer_kind)
     assert backend.run(program).split() == ["0"]
 
 
+def test_messages_that_were_read_ahead_are_dropped_with_their_subscription(backend):
+    program = """
+    with zmq.Context() as context, context.socket(zmq.XPUB) as pub, context.socket(zmq.SUB) as sub:
+        sub.connect(f"tcp://127.0.0.1:{pub.bind_to_random_port('tcp://127.0.0.1')}")
+        for topic in (b"a", b"b"):
+            sub.subscribe(topic)
+            pub.recv()
+        for number in range(100):
+            pub.send_multipart([b"a" if number % 2 else b"b", b"%d" % number])
+        time.sleep(0.2)
+        sub.recv_multipart()
+        sub.unsubscribe(b"a")
+        print([int(sub.recv_multipart()[1]) for _ in range(49)] == [*range(2, 100, 2)])
+    """
+    assert backend.run(program) == "True"
+
+
 @pytest.mark.parametrize("mark", [0, 10, 1000])
 def test_an_asyncio_router_answers_a_burst_in_order(backend, mark):
     program = f"""

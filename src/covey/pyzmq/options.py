@@ -94,6 +94,8 @@ def _subscribe(core: Core, topic: bytes, *, wanted: bool) -> None:
     change = getattr(core.socket, "subscribe" if wanted else "unsubscribe", None)
     if change is None:
         raise ZMQError(errno.EINVAL)
+    if not wanted:
+        core.settle()  # The socket can only drop the messages that it still has.
     with core.loop:
         change(topic)
 
