@@ -308,8 +308,12 @@ def end_program(how, endpoint):
             os._exit(0)
         return sender
 
-    if how != "child":
+    if not how.startswith("child"):
         return publish()
+    if how == "child after a burst":
+        unheard = Socket("Pub")
+        while not unheard.batch:
+            unheard.send([b"topic", b""])
     child = multiprocessing.get_context("fork").Process(target=partial(_keep, publish))
     child.start()
     child.join()

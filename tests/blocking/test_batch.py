@@ -52,7 +52,7 @@ def test_bursts_have_the_same_outcome_as_without_batches(library, reference):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("how", ["exit", "exit without linger", "term", "child"])
+@pytest.mark.parametrize("how", ["exit", "exit without linger", "term", "child", "child after a burst"])
 @pytest.mark.parametrize("library", _LIBRARIES)
 def test_a_program_that_ends_right_after_a_burst_sends_all_of_it(library, how):
     with covey.Sub(rcvhwm=0) as sub:

@@ -11,7 +11,9 @@ A batch is *open* while messages may join it without the lock. It is written, an
 from __future__ import annotations
 
 import atexit
+import os
 from collections.abc import Sequence
+from functools import cache
 from time import monotonic
 from typing import Any, Final
 
@@ -205,7 +207,7 @@ class Batch(list[Any]):
         loop.tick = BATCH_TICK
         if loop.is_check_pending and loop.descriptor >= 0:
             helper().check_later(loop, BATCH_TICK)
-        _send_at_exit()
+        _send_at_exit(os.getpid())
 
     def _on_timer(self) -> None:
         """Write the batch, and stop the timer once the burst has ended."""
@@ -250,13 +252,8 @@ def _send_all(_: object = None) -> None:
         batch.send()
 
 
-_sends_at_exit = False
-
-
-def _send_at_exit() -> None:
-    """Make sure that a program that ends without closing its sockets sends the end of its burst."""
-    global _sends_at_exit
-    if not _sends_at_exit:
-        _sends_at_exit = True
-        atexit.register(_send_all)
-        call_at_end_of_child(_send_all, _send_all)
+@cache
+def _send_at_exit(_process: int) -> None:
+    """Make sure, once in each process, that it sends the end of its burst even if it does not close its sockets."""
+    atexit.register(_send_all)
+    call_at_end_of_child(_send_all, _send_all)
