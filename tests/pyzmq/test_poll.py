@@ -77,3 +77,40 @@ def test_a_thread_that_waits_holds_no_batch(on_covey, wait):
     print(len(data_out.core.batch))
     """
     assert on_covey.run("import warnings; warnings.simplefilter('ignore')", _TWO_PAIRS, program) == "0"
+
+
+@pytest.mark.parametrize("step", ["begin_poll", "end_poll"])
+def test_ctrl_c_during_a_poll_gives_all_loops_back_to_the_helper(on_covey, step):
+    program = f"""
+    import signal
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    step = data.core.loop.{step}
+    def interrupted_step():
+        step()
+        signal.raise_signal(signal.SIGINT)
+    data.core.loop.{step} = interrupted_step
+    try:
+        poller.poll(100)
+    except KeyboardInterrupt:
+        print(data.core.loop.pollers, control.core.loop.pollers)
+    context.destroy(0)
+    """
+    assert on_covey.run(_TWO_PAIRS, program) == "0 0"
+
+
+def test_a_poll_reports_a_message_that_the_helper_is_just_reading(on_covey):
+    program = """
+    control_out.send(b"first")
+    control.recv()
+    is_reading = threading.Event()
+    deliver = type(control.core.socket).pipe_received
+    def deliver_slowly(*arguments):
+        is_reading.set()
+        time.sleep(0.2)
+        return deliver(*arguments)
+    type(control.core.socket).pipe_received = deliver_slowly
+    control_out.send(b"second")
+    print(is_reading.wait(60), poller.poll(0) == [(control, zmq.POLLIN)])
+    context.destroy(0)
+    """
+    assert on_covey.run(_TWO_PAIRS, program) == "True True"

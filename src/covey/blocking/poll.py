@@ -11,6 +11,7 @@ from typing import Any, Final
 from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI
 
 from .batch import note_wait, open_batches, send_own_batches
+from .signals import signals
 from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket, new_poller
 
 HAS_ERROR = 4
@@ -49,7 +50,8 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
     began = monotonic()
     until = inf if timeout is None else began + timeout
     while not found and monotonic() < until:
-        _wait_for_news(items, until)
+        with signals.deferring():  # Ctrl-C must not keep a loop from the helper.
+            _wait_for_news(items, until)
         found = _ready_now(items)
     note_wait(began)
     return found
@@ -71,7 +73,9 @@ def _ready_now(items: Sequence[tuple[Item, int]]) -> list[tuple[Item, int]]:
         elif wanted == CAN_RECEIVE and item.received:
             ready = CAN_RECEIVE
         else:
-            has_work = item.loop.descriptor in events or item.loop.due <= monotonic()
+            loop = item.loop
+            # A thread that runs the loop may have read a message that it has not delivered yet.
+            has_work = loop.descriptor in events or loop.has_waiter or loop.due <= monotonic()
             ready = (item.poll_events(has_work=True) if has_work else item.state) & wanted
             item.check()
         if ready:
@@ -98,7 +102,7 @@ def _wait_for_news(items: Sequence[tuple[Item, int]], until: float) -> None:
             until = min(until, socket.loop.due)
         pause = until - monotonic()
         if pause > 0:
-            poller.poll(None if pause == inf else pause * 1000)
+            signals.wait(poller.poll, None if pause == inf else pause * 1000)
     finally:
         for socket, _ in sockets:
             socket.loop.end_poll()

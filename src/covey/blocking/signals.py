@@ -12,7 +12,8 @@ import signal
 import sys
 import threading
 from _thread import interrupt_main
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from time import monotonic
 from types import FrameType
 from typing import Any, ClassVar, Final, TypeVar
@@ -74,7 +75,7 @@ def _wrapped(handler: Any) -> Any:
 
 
 class Signals:
-    """The handlers of this process. Only its main thread may call the methods.
+    """The handlers of this process. Only its main thread may call the methods, unless they say otherwise.
 
     Installing the wrappers takes longer than many calls do, so they stay installed during a burst of calls.
 
@@ -150,6 +151,36 @@ class Signals:
             self.depth = 0
             if self.has_deferred:
                 self.call_deferred()
+
+    @contextmanager
+    def deferring(self) -> Iterator[None]:
+        """Defer the handlers during a block, which any thread may enter. A signal during `wait` ends the block."""
+        if _get_ident() != self.main:
+            yield
+            return
+        self.hold()
+        try:
+            yield
+        except Interrupted:
+            pass
+        finally:
+            self.release()
+
+    def wait(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a blocking function while the handlers are deferred. Any thread may call this.
+
+        Raises:
+            Interrupted: this is the main thread, and a signal arrived.
+        """
+        if _get_ident() != self.main:
+            return function(*arguments)
+        try:
+            self.may_interrupt = True
+            if self.has_deferred:
+                raise Interrupted
+            return function(*arguments)
+        finally:
+            self.may_interrupt = False
 
     def _detect_burst(self) -> None:
         """Keep the wrappers installed if the most recent calls were a burst."""
@@ -386,18 +417,10 @@ class Lock:
         return result
 
     def _wait(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
-        is_main = _get_ident() == signals.main
         self._release()
         try:
-            if not is_main:
-                return function(*arguments)
-            signals.may_interrupt = True
-            if signals.has_deferred:
-                raise Interrupted
-            return function(*arguments)
+            return signals.wait(function, *arguments)
         finally:
-            if is_main:
-                signals.may_interrupt = False
             self._acquire()
 
 
