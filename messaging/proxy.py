@@ -12,6 +12,7 @@ from covey.unexpected import run_until_one_ends
 from covey.values import Value
 
 from .forwarding import End, Forwarder, Route
+from .reqrep import Req
 from .socket import Socket
 from .waiting import WaitQueue
 
@@ -80,8 +81,8 @@ class Proxy:
             control: a socket that receives the commands PAUSE, RESUME, TERMINATE and STATISTICS; a REP answers each.
 
         Raises:
-            UsageError: the two types cannot exchange messages in either direction, or they are two sockets of which
-                one is REQ or REP.
+            UsageError: the two types cannot exchange messages in either direction, or a REQ or REP would have to
+                receive for another socket.
 
         Cancel: no message is lost.
         """
@@ -101,8 +102,8 @@ class Proxy:
     def _check_types(self) -> None:
         if not self._forwarder.routes:
             raise UsageError(f"{self._front.socket!r} and {self._back.socket!r} cannot exchange messages")
-        has_lockstep = self._front.is_lockstep or self._back.is_lockstep
-        if has_lockstep and not self._forwarder.inbound.is_rep_echo:
+        reads_lockstep = any(route.source.is_lockstep for route in self._forwarder.routes)
+        if reads_lockstep and not self._forwarder.inbound.is_rep_echo:
             raise UsageError("a proxy needs a ROUTER in place of a REP, and a DEALER in place of a REQ")
         self._forwarder.check_capture()
 
@@ -114,7 +115,7 @@ class Proxy:
                 await self._steered.wait()
             elif not route.has_messages:
                 await source._wait(source._readers)
-            elif (full := route.full_end()) is not None:
+            elif (full := route.full_end()) is not None and not _is_out_of_turn(full):
                 await full.socket._wait(full.socket._writers)
             else:
                 route.forward()
@@ -131,6 +132,13 @@ class Proxy:
             self._steered.wake_all()
             if reply:
                 await control.send_multipart(reply)
+
+
+def _is_out_of_turn(end: End) -> bool:
+    """Return whether a socket without room is a REQ or REP that must receive first, so that sending raises."""
+    if isinstance(end.socket, Req):
+        return bool(end.socket._writable)
+    return end.is_lockstep
 
 
 async def _wait_closed(socket: Socket) -> None:

@@ -9,7 +9,7 @@ from struct import unpack
 
 import pytest
 
-from covey.errors import NoRoute, UsageError
+from covey.errors import NoRoute, StateError, UsageError
 from covey.messaging import Dealer, Pair, Pull, Push, Rep, Req, Router, Sub, XPub, XSub
 from covey.messaging.proxy import Proxy, proxy
 from covey.messaging.pubsub import Pub
@@ -338,6 +338,34 @@ async def test_closing_a_socket_ends_the_proxy(closed) -> None:
         await idle()
         await (front, back)[closed].close()
         await soon(task)
+
+
+async def test_a_relaxed_req_may_be_the_target() -> None:
+    async with Pull() as front, Req(req_relaxed=True) as back, Push() as source, Rep() as server:
+        await join(source, front)
+        await source.send_many(numbered(3))
+        async with forwarding(front, back):
+            await idle()
+            await join(server, back)
+            for message in numbered(3):
+                assert await soon(server.recv_multipart()) == message
+                await server.send(b"ignored")
+
+
+@pytest.mark.parametrize("kind", [Req, Rep])
+async def test_a_target_that_may_send_only_once_raises_at_the_second_message(kind) -> None:
+    async with Pull() as front, kind() as back, Push() as source, (Rep if kind is Req else Req)() as peer:
+        await join(source, front)
+        await join(peer, back)
+        if kind is Rep:
+            await peer.send(b"request")
+            await soon(back.recv())
+        task = asyncio.create_task(proxy(front, back))
+        await source.send(b"first")
+        assert await soon(peer.recv()) == b"first"
+        await source.send(b"second")
+        with pytest.raises(StateError):
+            await soon(task)
 
 
 async def test_a_proxy_refuses_sockets_that_it_cannot_use() -> None:
