@@ -115,10 +115,11 @@ class End:
         try:
             if self._takes_lists and len(messages) > 1 and not self._has_size_limit():
                 return socket._push_many(messages), None
-            if self._is_publisher and len(messages) < _MIN_RUN:
-                return self._publish_singly(messages)
+            bypasses_run = self._is_publisher and len(messages) < _MIN_RUN
             for message in messages:
-                if not isinstance(message, bytes):
+                if bypasses_run:
+                    socket._distribute_without_run(message)
+                elif not isinstance(message, bytes):
                     socket.send_multipart_nowait(message)
                 elif self._is_router:  # Raising would let any peer end the proxy with one stray frame.
                     socket.count_unrouted("the message has no routing id")
@@ -128,15 +129,6 @@ class End:
         except CoveyError as error:
             return count, error
         return count, None
-
-    def _publish_singly(self, messages: list[Message]) -> tuple[int, CoveyError | None]:
-        socket = self.socket
-        socket._check_open()
-        socket.give_out()
-        for count, message in enumerate(messages):
-            if not socket._distribute(message, may_hold=False):
-                return count, WouldBlock("a subscriber's queue is full")
-        return len(messages), None
 
     def _has_size_limit(self) -> bool:
         """Return whether a peer may refuse a message. Sending a list would not tell which one."""

@@ -207,16 +207,6 @@ class Publisher(AddressedSender):
             sent += len(part)
         return sent
 
-    def _write_or_drop(self, pipe: Pipe, run: list[Message]) -> None:
-        sent = 0
-        while sent < len(run):
-            if pipe.full:
-                self.count_dropped(pipe, len(run) - sent, "the subscriber's queue is full")
-                return
-            part = run[sent : sent + max(1, pipe.room)]
-            pipe.write_many(part)
-            sent += len(part)
-
     def _distribute_individually(self, chunk: list[Message], begin: int) -> int:
         """Send messages one at a time, starting at `begin`, until a full queue requires waiting; return how many."""
         for index in range(begin, len(chunk)):
@@ -227,6 +217,13 @@ class Publisher(AddressedSender):
     def _distribute_now(self, message: Message) -> None:
         self._check_open()
         if not self._distribute(message):
+            raise WouldBlock("a subscriber's queue is full")
+
+    def _distribute_without_run(self, message: Message) -> None:
+        """Write to the pipes, which the caller flushes. A run would take an iteration of the event loop."""
+        self._check_open()
+        self.give_out()
+        if not self._distribute(message, may_hold=False):
             raise WouldBlock("a subscriber's queue is full")
 
     def _distribute(self, message: Message, *, may_hold: bool = True) -> bool:

@@ -95,6 +95,16 @@ class AddressedSender(Socket):
         super().socket_closed(error)
         self._writers.fail(error)
 
+    def _write_or_drop(self, pipe: Pipe, run: list[Message], *, has_large: bool = False) -> None:
+        """Write messages to a peer until its queue is full; drop and count the rest."""
+        sent = 0
+        while sent < len(run) and not pipe.full:
+            part = run[sent : sent + max(1, pipe.room)]
+            pipe.write_many(part, has_large=has_large)
+            sent += len(part)
+        if sent < len(run):
+            self.count_dropped(pipe, len(run) - sent, "the receiver's queue is full")
+
 
 class BalancedSender(Socket):
     """A socket that sends to one peer at a time: `send`, `send_multipart`, `send_many`."""

@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from covey.errors import WouldBlock
 from covey.messaging.pipe import LARGE, Pipe
 from covey.messaging.sending import as_message
 from covey.messaging.socket import Socket
@@ -95,12 +94,7 @@ class _Topics(Outlet):
     """PUB and XPUB."""
 
     def send(self, frames: Sequence[bytes]) -> None:
-        socket = self.socket
-        socket._check_open()
-        socket.give_out()
-        # A run would take an iteration of the event loop to be written.
-        if not socket._distribute(as_message(frames), may_hold=False):
-            raise WouldBlock("a subscriber's queue is full")
+        self.socket._distribute_without_run(as_message(frames))
 
     def room(self) -> tuple[int, int, int]:
         socket = self.socket
@@ -117,7 +111,7 @@ class _Topics(Outlet):
             if self._waits_for(pipe):
                 pipe.write_many(run, has_large=has_large)
             else:
-                self._write_or_drop(pipe, run, has_large=has_large)
+                self.socket._write_or_drop(pipe, run, has_large=has_large)
         return len(messages)
 
     def _waits_for(self, pipe: Pipe) -> bool:
@@ -136,15 +130,6 @@ class _Topics(Outlet):
             for pipe in recipients(message if type(message) is bytes else message[0]):
                 runs[pipe].append(message)
         return runs
-
-    def _write_or_drop(self, pipe: Pipe, run: list[Message], *, has_large: bool) -> None:
-        sent = 0
-        while sent < len(run) and not pipe.full:
-            part = run[sent : sent + max(1, pipe.room)]
-            pipe.write_many(part, has_large=has_large)
-            sent += len(part)
-        if sent < len(run):
-            self.socket.count_dropped(pipe, len(run) - sent, "the receiver's queue is full")
 
 
 class _Groups(_Topics):
