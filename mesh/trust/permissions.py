@@ -70,7 +70,9 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     # Topics, from publishers: `topics/wire.py` defines the topic's position in each frame.
     Kind.MESSAGE: Action.PUBLISH,
     Kind.STORED: Action.PUBLISH,
+    Kind.RETAINED: Action.PUBLISH,
     Kind.HISTORY: Action.PUBLISH,
+    Kind.WITHDRAWN: Action.PUBLISH,
     Kind.TRAFFIC: Action.PUBLISH,
     Kind.CONFIRM: None,  # It asks only about a message of its sender, which has passed the check.
     Kind.CONFIRMED: None,
