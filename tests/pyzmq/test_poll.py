@@ -98,6 +98,20 @@ def test_ctrl_c_during_a_poll_gives_all_loops_back_to_the_helper(on_covey, step)
     assert on_covey.run(_TWO_PAIRS, program) == "0 0"
 
 
+def test_the_traceback_of_ctrl_c_during_a_poll_shows_no_other_exception(backend):
+    program = """
+    import signal
+    signal.signal(signal.SIGALRM, signal.default_int_handler)
+    try:
+        signal.setitimer(signal.ITIMER_REAL, 0.1)
+        poller.poll()
+    except KeyboardInterrupt as error:
+        print(error.__context__)
+    context.destroy(0)
+    """
+    assert backend.run(_TWO_PAIRS, program) == "None"
+
+
 def test_a_poll_reports_a_message_that_the_helper_is_just_reading(on_covey):
     program = """
     control_out.send(b"first")

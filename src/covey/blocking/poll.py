@@ -50,8 +50,7 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
     began = monotonic()
     until = inf if timeout is None else began + timeout
     while not found and monotonic() < until:
-        with signals.deferring():  # Ctrl-C must not keep a loop from the helper.
-            _wait_for_news(items, until)
+        signals.defer_during(_wait_for_news, items, until)  # Ctrl-C must not keep a loop from the helper.
         found = _ready_now(items)
     note_wait(began)
     return found

@@ -12,8 +12,7 @@ import signal
 import sys
 import threading
 from _thread import interrupt_main
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from time import monotonic
 from types import FrameType
 from typing import Any, ClassVar, Final, TypeVar
@@ -152,15 +151,14 @@ class Signals:
             if self.has_deferred:
                 self.call_deferred()
 
-    @contextmanager
-    def deferring(self) -> Iterator[None]:
-        """Defer the handlers during a block, which any thread may enter. A signal during `wait` ends the block."""
+    def defer_during(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Defer the handlers during a call, which a signal during `wait` ends. Any thread may call this."""
         if _get_ident() != self.main:
-            yield
+            function(*arguments)
             return
         self.hold()
         try:
-            yield
+            function(*arguments)
         except Interrupted:
             pass
         finally:
