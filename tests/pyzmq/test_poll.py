@@ -128,3 +128,25 @@ def test_a_poll_reports_a_message_that_the_helper_is_just_reading(on_covey):
     context.destroy(0)
     """
     assert on_covey.run(_TWO_PAIRS, program) == "True True"
+
+
+@pytest.mark.parametrize("check", ["sub.poll(0)", "sub.poll(20)", "poller.poll(20)", "sub.events"])
+def test_a_poll_does_not_report_the_messages_of_a_cancelled_topic(backend, check):
+    program = f"""
+    pub, sub = context.socket(zmq.XPUB), context.socket(zmq.SUB)
+    sub.connect(f"tcp://127.0.0.1:{{pub.bind_to_random_port('tcp://127.0.0.1')}}")
+    poller.register(sub, zmq.POLLIN)
+    for topic in (b"a", b"b"):
+        sub.subscribe(topic)
+        pub.recv()
+    for _ in range(100):
+        pub.send(b"a")
+    time.sleep(0.2)
+    sub.recv()
+    sub.unsubscribe(b"a")
+    print(bool({check}))
+    pub.send(b"b")
+    print(bool(poller.poll(60_000)), sub.recv(zmq.DONTWAIT))
+    context.destroy(0)
+    """
+    assert backend.run(_TWO_PAIRS, program).split() == ["False", "True", "b'b'"]

@@ -73,6 +73,7 @@ def _ready_now(items: Sequence[tuple[Item, int]]) -> list[tuple[Item, int]]:
             ready = CAN_RECEIVE
         else:
             loop = item.loop
+            item.drop_unwanted()
             # A thread that runs the loop may have read a message that it has not delivered yet.
             has_work = loop.descriptor in events or loop.has_waiter or loop.due <= monotonic()
             ready = (item.poll_events(has_work=True) if has_work else item.state) & wanted

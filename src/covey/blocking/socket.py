@@ -345,10 +345,20 @@ class BlockingSocket(Generic[S]):
             state |= CAN_SEND
         return state
 
+    def drop_unwanted(self) -> None:
+        """Drop the next messages if their topic or group was cancelled, because `state` would report them."""
+        socket: Any = self.socket
+        if getattr(socket, "_unchecked", None) is None or self.interruption is not None:
+            return
+        with self.loop:
+            if not (self.received or self.entries or socket._ready):
+                socket._refill()
+
     def poll_events(self, *, has_work: bool = False) -> int:
         """Read what has arrived, and return the state. `has_work` says that the event loop is known to have work."""
         if self.batch:
             self.batch.send()
+        self.drop_unwanted()
         self.loop.waits += 1  # A thread that keeps polling runs the loop, so the helper need not.
         if (has_work or self._has_work()) and not self._read_all():
             self.loop.run_pending()
@@ -389,6 +399,7 @@ class BlockingSocket(Generic[S]):
             return CAN_RECEIVE
         if wanted == CAN_SEND and self.batch.limit:
             return CAN_SEND
+        self.drop_unwanted()
         began = monotonic()
         ready = self._wait(wanted, timeout)
         if timeout != 0 and wanted & CAN_RECEIVE:
