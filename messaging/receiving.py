@@ -25,6 +25,9 @@ Item = TypeVar("Item")
 
 _FAIR_ROUNDS = 64
 """Number of round-robin rounds before the list of readable peers is refreshed."""
+_MAX_CHECKED = 32
+"""Number of messages that are checked at a time after `recheck`. The next `recheck` repeats that work, and a program
+may cancel a topic after each message."""
 
 
 class Receiver(Socket, Generic[Item]):
@@ -281,7 +284,7 @@ class Receiver(Socket, Generic[Item]):
         """Check every message that has already arrived with `is_wanted` before it is delivered."""
         if self._unchecked is None:
             self._unchecked = deque()
-        self._unchecked.extend(self._ready)
+        self._unchecked.extendleft(reversed(self._ready))
         self._ready.clear()
         self._senders.clear()
 
@@ -293,15 +296,16 @@ class Receiver(Socket, Generic[Item]):
         """Like `_refill`, but drop unwanted messages: first among `unchecked`, and then in the inboxes."""
         self._unchecked = None  # This makes `_refill` read the inboxes.
         has_wanted = False
-        if unchecked:
-            self._ready = self._wanted_among(unchecked)
+        while unchecked and not has_wanted:
+            oldest = deque(unchecked.popleft() for _ in range(min(len(unchecked), _MAX_CHECKED)))
+            self._ready.extend(self._wanted_among(oldest))
             has_wanted = bool(self._ready)
         while self._readable and not has_wanted:
             self._refill()
             self._ready = self._wanted_among(self._ready)
             has_wanted = bool(self._ready)
-        if self._readable:
-            self._unchecked = deque()  # The rest of the inboxes must be checked, too.
+        if unchecked or self._readable:
+            self._unchecked = unchecked  # The rest must be checked, too.
 
     def _wanted_among(self, entries: deque[Any]) -> deque[Any]:
         wanted = deque(

@@ -109,6 +109,24 @@ async def test_queued_messages_are_dropped_after_unsubscribing() -> None:
         assert sub.recv_many_nowait() == []
 
 
+async def test_cancelling_a_topic_after_each_message_does_not_check_the_whole_backlog(monkeypatch) -> None:
+    topics = [b"%03d" % number for number in range(600)]
+    async with connected(Pub(), Sub()) as (pub, sub):
+        for topic in topics:
+            sub.subscribe(topic)
+        await soon(pub.wait_subscribed(topics[-1]))
+        await pub.send_many(topics)
+        await settled()
+        checked = []
+        is_wanted = Sub.is_wanted
+        monkeypatch.setattr(Sub, "is_wanted", lambda *arguments: checked.append(1) or is_wanted(*arguments))
+        for topic, next_topic in zip(topics[::2], topics[1::2], strict=True):
+            assert await soon(sub.recv()) == topic
+            sub.unsubscribe(next_topic)
+        assert sub.recv_many_nowait() == []
+        assert len(checked) < 20 * len(topics)
+
+
 async def test_queued_messages_are_dropped_after_leaving_a_group() -> None:
     async with connected(Radio(), Dish()) as (radio, dish):
         for group in ("a", "b"):
