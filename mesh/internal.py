@@ -99,6 +99,11 @@ async def confirm_kept(node: Node, topic: str, timeout: float) -> list[str]:
     return await node._running.retainer.confirm_kept(topic, node.peers, timeout)
 
 
+def hand_over_deletion(node: Node, topic: str) -> None:
+    """Like `Node.clear`, for a deletion that a node has just published, but without waiting or failing."""
+    node._running.retainer.hand_over_deletion(topic, node.peers)
+
+
 def set_will_nowait(node: Node, topic: str, data: bytes, properties: Mapping[str, str] | None) -> set[UUID]:
     """Like `Node.last_words` with `encoding="any"`, but return the known subscribers that have yet to connect."""
     topics = node._authorize("publish", topic).topics

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -30,6 +31,8 @@ _MAX_INQUIRIES = 50
 """The changes about which a node asks at the same time. This leaves holders room for the questions of other nodes."""
 _RETRY_PAUSE = 5.0
 """Seconds between failed attempts to find a keeper for the values that are still unconfirmed."""
+_MAX_PENDING_DELETIONS = 10_000
+"""Beyond this many deletions that wait for their turn, a further one reaches only the running subscriptions."""
 _BROKER_SERVICES = "$covey/mqtt/"
 
 
@@ -48,6 +51,9 @@ class Retainer:
         self._unconfirmed: dict[str, int] = {}
         """By topic, the timestamps of the values that are still kept here, because `retain` has failed."""
         self._handover: asyncio.Task[None] | None = None
+        self._deletions: dict[str, int] = {}
+        """By topic, the timestamps of the deletions that are still to be confirmed in the background."""
+        self._deleting: asyncio.Task[None] | None = None
 
     async def retain(
         self, topic: str, message: tuple[int, bytes], peers: Peers, timeout: float | None
@@ -113,13 +119,36 @@ class Retainer:
 
     async def clear(self, topic: str, peers: Peers, timeout: float | None) -> list[str]:
         """Publish a deletion, and wait until it is stored."""
+        deadline = self._deadline(timeout, peers)
+        await self._publish(topic, with_marks(Encoding.BYTES.value, b"", {DELETED: "1"}), deadline)
+        return await self._confirm_deletion(topic, peers, deadline)
 
+    def hand_over_deletion(self, topic: str, peers: Peers) -> None:
+        """Have the deletion that this node keeps on a topic stored as by `clear`, in the background, and release it."""
+        confirmations = self._topics.confirmations
+        if confirmations.is_closed or len(self._deletions) >= _MAX_PENDING_DELETIONS:
+            self._topics.release(topic)
+            return
+        self._deletions[topic] = self._topics.publication.kept_at(topic)
+        if self._deleting is None or self._deleting.done():
+            self._deleting = confirmations.start(self._hand_over_deletions(peers))
+
+    async def _hand_over_deletions(self, peers: Peers) -> None:
+        async def hand_over(topic: str, published: int) -> None:
+            if self._is_kept(topic, published):
+                # A mesh without keepers and brokers has nothing to delete.
+                with contained("a deletion"), suppress(NotStored, StateError):
+                    await self._confirm_deletion(topic, peers, self._deadline(_RETRY_PAUSE, peers))
+            self._release(topic, published)
+
+        while topics := list(islice(self._deletions, _MAX_INQUIRIES)):
+            await asyncio.gather(*[hand_over(topic, self._deletions.pop(topic)) for topic in topics])
+
+    async def _confirm_deletion(self, topic: str, peers: Peers, deadline: Callable[[], float]) -> list[str]:
         def candidates() -> Iterable[Peer]:
             # A broker subscribes only to what its clients want, and missing one would let the value return.
             return (peer for peer in peers() if self._is_permitted(peer, topic))
 
-        deadline = self._deadline(timeout, peers)
-        await self._publish(topic, with_marks(Encoding.BYTES.value, b"", {DELETED: "1"}), deadline)
         return await self._ask(topic, candidates, deadline, "keeper or MQTT broker")
 
     async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:

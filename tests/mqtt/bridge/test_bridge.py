@@ -588,6 +588,26 @@ async def test_a_keeper_does_not_bring_back_what_was_cleared_while_no_bridge_ran
         assert await retained(mosquitto) == {}
 
 
+async def test_a_deletion_at_the_bridged_broker_reaches_a_broker_without_subscribers(
+    mosquitto, bridges, serve, robot
+):
+    port, _ = await serve()
+    own = BrokerAddress("127.0.0.1", port)
+    bridge = await bridges(mosquitto)
+    await retain(own, {"home/lamp": b"on"})
+    await becomes_retained(mosquitto, {"home/lamp": b"on"})
+    async with robot.subscribe("home/lamp") as messages:
+        await bridge.node.wait_subscribed("home/lamp")
+        await retain(mosquitto, {"home/lamp": b""})
+        while not (await anext(messages)).deleted:
+            pass
+    await until(lambda: not bridge.node._running.topics.publication.kept_at("home/lamp"))
+    assert await retained(own) == {}
+    await bridge.stop()
+    await bridges(mosquitto)
+    assert await retained(mosquitto) == {}
+
+
 async def test_a_busy_keeper_is_not_taken_for_one_without_values(
     mosquitto, bridges, robot, loopback, tmp_path, monkeypatch
 ):

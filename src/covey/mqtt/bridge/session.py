@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.logs import get_logger
-from covey.mesh.internal import release
+from covey.mesh.internal import hand_over_deletion
 from covey.mesh.topics.dates import SAME_TIME_NS, sent_of
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.json_values import to_payload
@@ -453,7 +453,7 @@ class Session:
             topic, message.payload, keep=message.retain, encoding="any", properties=properties
         )
         if is_deletion:
-            release(state.node, topic)  # Nothing would limit the number of deletions that this node keeps.
+            hand_over_deletion(state.node, topic)
             state.kept.refuse_stored(topic, time.time_ns())
             state.imported.discard(topic)
             self._confirmed.discard(topic)
