@@ -55,7 +55,8 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
                 await wait_until_complete(node, wait)
                 await wait_for_slow_link(node)
             else:
-                await asyncio.sleep(wait)
+                # Only a search starts mDNS early, so sleeping alone could find less.
+                await asyncio.gather(asyncio.sleep(wait), wait_until_complete(node, wait))
             await wait_for_announced(node)
             await wait_until_complete(node, _LAST_ARRIVALS if node.peers() and node.seen_at else 0)
             found.extend(node.peers())

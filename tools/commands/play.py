@@ -100,7 +100,7 @@ def command(
                     await player.play(node)
             notices = []
             if not player.deliveries:
-                notices.append(no_peers_text(node) or "no node has subscribed to these topics")
+                notices.append(_no_listener_text(node))
         write_line(f"{count_text(player.messages, 'message')} published")
         if player.too_large:
             notices.append(f"{player.too_large} messages are larger than nodes accept")
@@ -112,6 +112,13 @@ def command(
         return 1 if has_failed else 0
 
     return run_daemon(play) if loop else run_interruptible(play)
+
+
+def _no_listener_text(node: Node) -> str:
+    if node.mesh == PLAYBACK_MESH and not node.peers():
+        # The user's own nodes are in another mesh, and nothing is wrong with their secret.
+        return f"nobody listens; start `covey sub --mesh {PLAYBACK_MESH}`, or play into your mesh with --mesh NAME"
+    return no_peers_text(node) or "no node has subscribed to these topics"
 
 
 def _open(options: MeshOptions) -> Node:

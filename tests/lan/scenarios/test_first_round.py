@@ -9,6 +9,7 @@ import pytest
 
 from tests.discovery.etcd_server import EtcdServer
 from tests.lan.routed import two_lans
+from tests.waiting import until
 
 pytestmark = pytest.mark.lan
 
@@ -50,3 +51,17 @@ async def test_an_etcd_store_that_never_answers_is_named(lan):
     here, there = lan(2).hosts
     options = {"etcd": f"http://{there.address}:2379"}
     assert await first_answer(here, options, timeout=3) == [[], ["the etcd store has not answered"]]
+
+
+async def test_peers_with_a_wait_also_finds_a_member_that_only_mdns_knows(lan):
+    here, there = lan(2).hosts
+    covey = [sys.executable, "-m", "covey"]
+    peers = [*covey, "peers", "--json", "--discover", "mdns"]
+
+    async def is_found():
+        return (await here.run(peers)).output
+
+    await there.start([*covey, "agent", "--json", "--name", "member", "--discover", "mdns"])
+    await until(is_found)
+    found = await here.run([*peers, "--wait", "4.5"])
+    assert json.loads(found.output)["name"] == "member"

@@ -141,3 +141,10 @@ def test_a_damaged_recording_is_played_up_to_the_damage(options: list[str], tmp_
     assert (10 < int(count) < 100, rest) == (True, "messages published\n")
     assert played.stderr.count("run.mcap is damaged (the record at byte 30 is truncated)") == 1
     assert "Traceback" not in played.stderr
+
+
+def test_playing_without_a_listener_says_how_to_listen(loopback: str, tmp_path: Path) -> None:
+    path = write(tmp_path / "run.mcap", [message("a", 1)])
+    played = run_covey("play", str(path), "--interface", loopback, "--wait", "0.1")
+    assert played.returncode == 1
+    assert "start `covey sub --mesh playback`" in played.stderr
