@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeGuard
 
 from covey.draining import drain
 from covey.durations import check_duration
@@ -82,12 +82,17 @@ class CallbackRunner:
             await drain(f"the subscription to {self._pattern!r}", [self.task], self._drain_time)
 
 
+def is_awaitable(result: object) -> TypeGuard[Awaitable[Any]]:
+    """Like `inspect.isawaitable`, but false for a subscription, whose `__await__` only explains the mistake."""
+    return inspect.isawaitable(result) and not hasattr(result, "on_message")
+
+
 async def dispatch(subscription: Source, function: Callable[[TopicMessage[Any]], object]) -> None:
     """Call a function with each message until the subscription ends, and log its errors."""
     task = asyncio.current_task()
     async for message in subscription:
         try:
-            if inspect.isawaitable(result := function(message)):
+            if is_awaitable(result := function(message)):
                 await result
         except (Exception, asyncio.CancelledError) as error:
             # The callback may have awaited something that was cancelled, without being cancelled itself.

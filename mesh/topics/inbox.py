@@ -319,6 +319,15 @@ class Inbox(MessageQueue, Generic[T]):
             if fresh := self._take_queued():
                 return fresh
 
+    def next_queued(self) -> TopicMessage[T] | None:
+        """Return the next message without waiting; None if there is none."""
+        while self._taken or self._waiting:
+            if not self._taken:
+                self._taken = self._read_batch()[::-1]
+            elif fresh := self.without_expired([self._taken.pop()]):
+                return fresh[0]
+        return None
+
     def _is_readable(self) -> bool:
         """Return whether `next_many` has messages to look at, or would end."""
         return bool(self._taken or self._waiting or self._ended)

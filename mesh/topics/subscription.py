@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
+from covey import timers
 from covey.draining import DEFAULT_DRAIN
+from covey.durations import check_duration
 from covey.marks import asynchronous
 
 from .callback import dispatch
@@ -76,6 +79,27 @@ class Subscription(Generic[T]):
             return (inbox._taken or await inbox._take()).pop()
         return await anext(inbox)
 
+    async def next(self, *, timeout: float | None = None) -> TopicMessage[T]:
+        """Return the next message, but wait for at most `timeout` seconds. With 0, return one that has arrived.
+
+        Cancel: no message is lost.
+
+        Raises:
+            TimeoutError: no message arrived in time. None is lost, and the subscription stays open.
+            StopAsyncIteration: the subscription is closed, or its node has left.
+        """
+        check_duration("timeout", timeout)
+        if timeout is None:
+            return await anext(self)
+        with suppress(TimeoutError):
+            async with timers.timeout(timeout):
+                return await anext(self)
+        # The time may have run out just as a message arrived, or while the inbox was letting other tasks run.
+        message = self._inbox.next_queued()
+        if message is None:
+            raise TimeoutError(f"nothing arrived within {timeout:g} seconds")
+        return message
+
     async def next_many(self) -> list[TopicMessage[T]]:
         """Wait for a message, and return it with all others that have arrived (up to about 200,000), in order.
 
@@ -122,6 +146,30 @@ class Subscription(Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.aclose()
+
+    if not TYPE_CHECKING:  # Type checkers must still reject these mistakes.
+
+        def __await__(self):
+            raise TypeError(
+                "a subscription cannot be awaited; write `async with node.subscribe(...) as messages`, "
+                "and then `async for message in messages` or `await messages.next()`"
+            )
+
+        def __iter__(self):
+            raise _needs_async("for")
+
+        def __enter__(self):
+            raise _needs_async("with")
+
+        def __exit__(self, *_):
+            """Do nothing; `with` requires this method before it calls `__enter__`."""
+
+
+def _needs_async(statement: str) -> TypeError:
+    return TypeError(
+        f"a subscription needs `async {statement}`; "
+        "in a program without asyncio, write `import covey.blocking as covey`"
+    )
 
 
 def inbox_of(subscription: Subscription[T]) -> Inbox[T]:

@@ -161,7 +161,8 @@ class Stubs:
         if "__anext__" in vars(kind):
             item = self.text(inspect.signature(kind.__anext__).return_annotation, kind.__module__)  # type: ignore[attr-defined]
             body.append(f"    def __next__(self) -> {item}: ...\n")
-            body.append(f"    def next(self, *, timeout: float | None = None) -> {item}: ...\n")
+            if not hasattr(kind, "next"):
+                body.append(f"    def next(self, *, timeout: float | None = None) -> {item}: ...\n")
         if "__aiter__" in vars(kind):
             item = self.text(inspect.signature(kind.__aiter__).return_annotation, kind.__module__)  # type: ignore[attr-defined]
             body.append(f"    def __iter__(self) -> {item}: ...\n")

@@ -147,6 +147,7 @@ def tour_topics(a, b):
     a.keep("kept", 4, **T)
     a.last_words("kept", 5, **T)
     assert [message.value for message in b.get("kept", **T)] == [4]
+    assert b.current("unused") is None
     a.forget("kept", **T)
     for change in (lambda: a.retain("unkept", 6, **T), lambda: a.clear("unkept", **T)):
         with pytest.raises(covey.NotStored, match="no keeper"):

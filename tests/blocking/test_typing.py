@@ -27,6 +27,10 @@ async def with_asyncio(node: covey.Node) -> None:
     assert_type(await node.call("sum"), Any)
     assert_type(node.subscribe("t", type=int), covey.Subscription[int])
     node.subscribe("t", type=int | None)
+    assert_type(await node.subscribe("t", type=int).next(timeout=1), covey.TopicMessage[int])
+    await node.subscribe("t")  # type: ignore[misc]
+    assert_type(await node.current("t", type=int), covey.TopicMessage[int] | None)
+    assert_type(await node.current("t", type=int | str), covey.TopicMessage[Any] | None)
     assert_type(await anext(node.map("sum", ["job"], type=int)), covey.JobResult[str, int | None])
     assert_type(await anext(node.map("sum", ["job"])), covey.JobResult[str])
 
@@ -34,6 +38,7 @@ async def with_asyncio(node: covey.Node) -> None:
 def with_threads(node: covey.blocking.Node) -> None:
     assert_type(node.call("sum", type=int), int)
     assert_type(node.subscribe("t", type=int), covey.blocking.Subscription[int])
+    assert_type(node.current("t", type=int, max_age=5), covey.TopicMessage[int] | None)
     for result in node.map("sum", ["job"], type=int):
         assert_type(result.value, int | None)
 """

@@ -206,3 +206,55 @@ async def test_a_callback_that_awaits_a_cancelled_task_gets_the_next_message(cap
             inbox.put(TopicMessage("t", data, Peer(UUID(int=1), "a", "")))
         await until(lambda: seen == [b"1", b"2"])
     assert "the callback for '' failed" in caplog.text
+
+
+@pytest.mark.parametrize("kind", [Any, bytes])
+async def test_next_returns_a_waiting_message_even_without_time(kind) -> None:
+    inbox = Record().make(kind)
+    async with Subscription(inbox) as subscription:
+        inbox.put(TopicMessage("t", b"x", SENDER))
+        assert (await subscription.next(timeout=0)).data == b"x"
+        with pytest.raises(TimeoutError, match="nothing arrived within 0 seconds"):
+            await subscription.next(timeout=0)
+    with pytest.raises(StopAsyncIteration):
+        await subscription.next(timeout=60)
+
+
+@pytest.mark.parametrize("at_once", [False, True])
+@pytest.mark.parametrize("iterations", range(5))
+async def test_next_loses_no_message_that_arrives_as_its_time_runs_out(iterations, at_once) -> None:
+    inbox = Record().make()
+    async with Subscription(inbox) as subscription:
+        reading = asyncio.create_task(subscription.next(timeout=0))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        inbox.put_many([TopicMessage("t", b"x", SENDER)], at_once=at_once)
+        try:
+            message = await reading
+        except TimeoutError:
+            message = await subscription.next(timeout=0)
+        assert message.data == b"x"
+        assert inbox.take_all() == []
+
+
+async def test_first_mistakes_name_their_remedy() -> None:
+    subscription = Subscription(Record().make())
+    with pytest.raises(TypeError, match=r"write `async with node\.subscribe"):
+        await subscription
+    with pytest.raises(TypeError, match=r"needs `async with`.*covey\.blocking"), subscription:
+        pass
+    with pytest.raises(TypeError, match=r"needs `async for`.*covey\.blocking"):
+        list(subscription)
+
+
+async def test_a_callback_may_return_a_subscription(caplog) -> None:
+    inbox, seen = Record().make(), []
+
+    def subscribe_to_more(message):
+        seen.append(message)
+        return Subscription(Record().make())
+
+    async with Subscription(inbox).on_message(subscribe_to_more):
+        inbox.put(TopicMessage("t", b"x", SENDER))
+        await until(lambda: seen)
+    assert not caplog.records

@@ -1,0 +1,69 @@
+"""`Node.current` with keepers, last words and nodes that do not answer."""
+
+import asyncio
+
+import pytest
+
+from tests.simulation import simulated
+from tests.simulation.scenarios.test_state import TOPIC, House
+
+pytestmark = pytest.mark.integration
+
+
+async def current(reader, **options):
+    message = await reader.run(reader.node.current(TOPIC, **options))
+    return None if message is None else message.value
+
+
+@simulated
+async def test_a_set_point_is_replaced_and_deleted(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    first, second, reader = [await house.node(name) for name in ("first", "second", "reader")]
+    await first.run(first.node.retain(TOPIC, 18))
+    await second.run(second.node.retain(TOPIC, "warm"))
+    assert await current(reader) == "warm"
+    await second.exit()
+    assert await current(reader) == "warm"
+    assert await current(reader, type=int) is None
+    await reader.run(reader.node.clear(TOPIC))
+    assert await reader.run(reader.node.current(TOPIC, type=int | None)) is None
+
+
+@simulated
+async def test_last_words_count_from_the_end_of_their_author_until_a_successor_writes(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    panel, reader = await house.node("panel"), await house.node("reader")
+    await panel.run(panel.node.last_words(TOPIC, "offline", always=True))
+    await house.publish(panel, "online", keep=True)
+    assert await current(reader) == "online"
+    await asyncio.sleep(60)
+    await panel.exit()
+    await asyncio.sleep(1)
+    assert await current(reader, max_age=30) == "offline"
+    await house.publish(await house.node("panel"), "back", keep=True)
+    assert await current(reader) == "back"
+
+
+@simulated
+async def test_a_stored_event_is_returned_as_by_get(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    panel, reader = await house.node("panel"), await house.node("reader")
+    await house.publish(panel, b"closed", keep=True)
+    await house.publish(panel, b"open")
+    await panel.exit()
+    message = await reader.run(reader.node.current(TOPIC))
+    assert (message.data, message.keep, message.stored) == (b"open", False, True)
+    assert await house.get() == [b"open"]
+
+
+@simulated
+async def test_an_incomplete_answer_causes_a_warning(world, tmp_path, caplog):
+    house = House(world, tmp_path)
+    panel, reader = await house.node("panel"), await house.node("reader")
+    await house.publish(panel, "open", keep=True)
+    with world.cut(reader.host, [panel.host]):
+        assert await current(reader, timeout=0.5) is None
+    assert "allow a longer timeout" in caplog.text
