@@ -62,4 +62,6 @@ async def say(node: covey.Node, line: str) -> None:
 
 
 if __name__ == "__main__":
+    if len(sys.argv) not in (2, 3):
+        sys.exit("Give your name, as in: python examples/chat.py alice [SECRET_FILE]")
     covey.run(chat(*sys.argv[1:]))

@@ -20,6 +20,9 @@ def move(call):
         print("the motor has stopped", flush=True)
 
 
+if sys.argv[1:] not in (["serve"], ["watch"]):
+    sys.exit("Give a role: python examples/progress.py serve, and in another terminal the same with watch")
+
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 signal.signal(signal.SIGINT, lambda *_: sys.exit(130))  # Ctrl-C leaves the blocks without a traceback.
 

@@ -22,4 +22,6 @@ async def measure(name: str, secret_file: str = "") -> None:
 
 
 if __name__ == "__main__":
+    if len(sys.argv) not in (2, 3):
+        sys.exit("Give the sensor a name, as in: python examples/sensor.py kitchen [SECRET_FILE]")
     covey.run(measure(*sys.argv[1:]))

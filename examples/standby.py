@@ -23,4 +23,6 @@ async def main(name):
             await anext(events)
 
 
+if len(sys.argv) != 2:
+    sys.exit("Give each controller its own name, as in: python examples/standby.py controller-1")
 covey.run(main(sys.argv[1]))

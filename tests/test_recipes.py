@@ -1,11 +1,14 @@
 """The recipes run with their real frameworks, and their page shows the files."""
 
 import asyncio
+import itertools
 import json
 import re
 import signal
 import socket
+import sqlite3
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import aiohttp
@@ -14,6 +17,7 @@ import pytest
 import covey
 from tests.lan import Program
 from tests.lan.host import environment
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[1]
 EXAMPLES = ROOT / "examples"
@@ -176,6 +180,97 @@ async def test_a_trace_continues_in_the_handler(start):
     server_span = json.loads((await provider.finish()).output)
     assert server_span["context"]["trace_id"] == client_span["context"]["trace_id"]
     assert server_span["parent_id"] == client_span["context"]["span_id"]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "name",
+    [
+        "catch_up",
+        "chat",
+        "progress",
+        "sensor",
+        "shared_stream",
+        "standby",
+        pytest.param("tracing", marks=pytest.mark.needs("opentelemetry")),
+    ],
+)
+async def test_an_example_without_its_argument_shows_a_command(start, name):
+    program = await start(EXAMPLES / f"{name}.py")
+    assert await program.wait() == 1
+    assert f"python examples/{name}.py " in program.errors()
+    assert "Traceback" not in program.errors()
+
+
+@pytest.mark.integration
+async def test_workers_share_a_stream_and_store_each_reading_once(start, node):
+    await node.publish("temp/attic", -1, keep=True)
+    workers = [await start(EXAMPLES / "shared_stream.py", "work") for _ in range(2)]
+    feeder = await start(EXAMPLES / "shared_stream.py", "feed")
+    await node.wait_subscribed("temp/kitchen", timeout=60)
+    stored = [[], []]
+
+    async def read(worker, numbers):
+        while True:
+            numbers.append(int((await worker.readline()).split()[-1]))
+
+    async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+        readers = [tasks.create_task(read(*pair)) for pair in zip(workers, stored, strict=True)]
+        count = 0
+        while min(map(len, stored)) < 20:
+            await node.publish("temp/kitchen", count)
+            count += 1
+            await asyncio.sleep(0.01)
+        await until(lambda: sum(map(len, stored)) >= count, timeout=60)
+        for reader in readers:
+            reader.cancel()
+    assert sorted(stored[0] + stored[1]) == list(range(count))
+    feeder.send_signal(signal.SIGTERM)
+    assert (await feeder.finish()).output == ""
+
+
+@pytest.mark.integration
+async def test_a_consumer_catches_up_and_goes_on_live_without_a_gap(start, node, tmp_path):
+    keep = ("-m", "covey", "keep", "temp/", "--store", tmp_path / "keeper.db")
+    consume = (EXAMPLES / "catch_up.py", tmp_path / "readings.db")
+    published = []
+
+    async def publish_forever():
+        for number in itertools.count():
+            await node.publish("temp/kitchen", number + 0.5)
+            published.append(number + 0.5)
+            await asyncio.sleep(0.02)
+
+    async def follow_until_live(consumer):
+        await consumer.readline()
+        await consumer.read_until(f" {len(published) + 20.5}")
+        await consumer.close()
+
+    await start(*keep)
+    await node.wait_subscribed("temp/kitchen", timeout=60)
+    async with asyncio.TaskGroup() as tasks:
+        publishing = tasks.create_task(publish_forever())
+        await follow_until_live(await start(*consume))
+        await asyncio.sleep(4)  # A new subscription alone would bridge two seconds.
+        last_missed = published[-1]
+        await follow_until_live(await start(*consume))
+        publishing.cancel()
+    with closing(sqlite3.connect(tmp_path / "readings.db")) as database:
+        stored = [value for (value,) in database.execute("SELECT value FROM readings ORDER BY rowid")]
+    assert stored == published[: len(stored)]
+    assert stored[-1] > last_missed
+
+
+@pytest.mark.integration
+async def test_a_consumer_waits_for_a_keeper_that_starts_later(start, node, tmp_path):
+    async with node.keeper("temp/", tmp_path / "keeper.db") as keeper:
+        await node.publish("temp/kitchen", 1.5)
+        await until(lambda: keeper.stored, timeout=60)
+    await node.publish("temp/kitchen", 2.5, keep=True)
+    consumer = await start(EXAMPLES / "catch_up.py", tmp_path / "readings.db")
+    await until(lambda: "waiting for a keeper" in consumer.errors(), timeout=60)
+    await start("-m", "covey", "keep", "temp/", "--store", tmp_path / "keeper.db")
+    assert [await consumer.readline() for _ in range(2)] == ["temp/kitchen 1.5", "temp/kitchen 2.5"]
 
 
 @pytest.mark.lan

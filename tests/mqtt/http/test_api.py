@@ -489,6 +489,27 @@ async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_o
         assert [message.data for message in await node.get("lamp/")] == [b"70"]
 
 
+@pytest.mark.integration
+@pytest.mark.xdist_group("other-sites")
+async def test_the_example_page_asks_for_the_password_of_a_protected_mesh(http, devtools_port):
+    text = await asyncio.to_thread(EXAMPLE.read_text)
+    secret = covey.Secret.generate()
+    access = SecretPasswords(secret, "covey", lambda _: None)
+    async with (
+        site({"/": lambda: text.replace("localhost:8670", f"127.0.0.1:{port}")}) as address,
+        http(access, origins=(address,), secret=secret) as (_, node, port),
+        Browser(devtools_port) as browser,
+    ):
+        await node.publish("temp/kitchen", 21.5, keep=True)
+        page = await browser.open(f"{address}/")
+        await page.until("document.body?.innerText.includes('covey mqtt password page')")
+        await page.run(f"password.value = '{password_of(secret, 'covey', 'page')}', login.requestSubmit()")
+        assert await page.until("document.querySelector('td + td')?.textContent") == "21.5", page.errors
+        await page.run("lamp.value = 70, lamp.dispatchEvent(new Event('input'))")
+        await page.until("document.body.textContent.includes('lamp/brightness70')")
+        assert "password" not in await page.until("document.body.innerText")
+
+
 MQTT_PAGE = """<script src="/mqtt.js"></script><script>
 const got = [], client = mqtt.connect("ws://127.0.0.1:%d/mqtt", {protocolVersion: 5, reconnectPeriod: 0});
 client.on("message", (topic, payload) => got.push(`${topic} ${payload}`));
