@@ -477,17 +477,20 @@ async def values_despite_busy_server(lab, seconds, **options):
     return got
 
 
-# The member changes its announcement secret after 3 s, and the revoked one then finds it evasive.
-@pytest.mark.parametrize("since", [0.3, 2.7, 4.2, 5])
+# Just after its revocation, a member can still end the wait by reporting the busy one as evasive, so only a shorter
+# pause is in time. The informed member changes its announcement secret after 3 s, which also makes it seem evasive.
+@pytest.mark.parametrize(
+    ("since", "busy"), [(0.1, 0.5), (0.3, 0.5), (0.5, 0.5), (1, 2), (2.7, 2), (4.2, 2), (5, 2)]
+)
 @simulated
-async def test_a_busy_member_is_awaited_in_the_first_seconds_after_a_revocation(world, tmp_path, since):
+async def test_a_busy_member_is_awaited_in_the_first_seconds_after_a_revocation(world, tmp_path, since, busy):
     lab = await Lab(world, tmp_path).start()
     for member in (lab.server, lab.stolen):
         member.run(keep_own_topic(member.node))
     await asyncio.sleep(5)
     lab.security.revoke("stolen", lab.server)
     await asyncio.sleep(since)
-    assert await values_despite_busy_server(lab, 2) == {"server"}
+    assert await values_despite_busy_server(lab, busy) == {"server"}
 
 
 async def time_to_first_peer(lab):

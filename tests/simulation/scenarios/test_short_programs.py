@@ -223,15 +223,17 @@ async def test_a_node_that_receives_nothing_is_missed_only_if_it_subscribes(worl
     assert values == [21.5]
 
 
+@pytest.mark.parametrize("phase", [0, 0.25, 0.5, 0.75])
 @pytest.mark.parametrize("age", [0.1, 0.9])
 @simulated
-async def test_an_idle_node_on_a_slow_link_shows_that_a_subscriber_may_follow(world, age):
-    link = world.link(latency=1)
+async def test_an_idle_node_on_a_slow_link_shows_that_a_subscriber_may_follow(world, age, phase):
+    # The default jitter of half the latency could silence the link for longer than a new node listens.
+    link = world.link(latency=1, jitter=0.05)
     members = [await world.host(name, link).start_node() for name in ("first", "second")]
     base = max(members, key=lambda member: member.node.uuid)  # The other one sends the fillers.
     values = await subscribe(base)
     host = world.host("sensor", link)
-    await asyncio.sleep(8)
+    await asyncio.sleep(8 + phase)
     lost_until = world.now + 1.8
     world.drop(lambda packet, to: packet.sender is base.host and to is host and world.now < lost_until)
     await asyncio.sleep(1)
