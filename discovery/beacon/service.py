@@ -66,7 +66,7 @@ _MAX_READ_DELAY_FRACTION = 1 / 40
 """Maximum time in seconds that reads are delayed in a stable mesh, and its maximum fraction of our interval. One
 wake-up then reads several datagrams, but a ping is still answered before it is repeated."""
 _LARGE_MESH = 8
-"""Starting at this many nodes, reads are always delayed, because nodes that start together send several datagrams."""
+"""From this many nodes on, reads are delayed during churn, because nodes that start together send many datagrams."""
 _LARGE_MESH_READ_DELAY = 0.02
 """Seconds of that delay. It is short, because each step of a handshake waits for it."""
 _MIN_BATCHED_RATE = 10.0
@@ -365,11 +365,14 @@ class BeaconService:
         if (count := core.node_count) != self._node_count:
             self._node_count = count
             self._changed_at = now
-        if core.is_stretched and now >= self._changed_at + self._calm_after:
-            if count < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
-                return 0.0
-            return min(_MAX_READ_DELAY_FRACTION * core.interval, _MAX_READ_DELAY)
-        return _LARGE_MESH_READ_DELAY if count >= _LARGE_MESH else 0.0
+        is_calm = now >= self._changed_at + self._calm_after
+        if not is_calm:
+            return _LARGE_MESH_READ_DELAY if count >= _LARGE_MESH else 0.0
+        if not core.is_stretched:
+            return 0.0  # Few datagrams would arrive during the delay, and its end is a wake-up too.
+        if count < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
+            return 0.0
+        return min(_MAX_READ_DELAY_FRACTION * core.interval, _MAX_READ_DELAY)
 
     def _on_timer(self) -> None:
         now = self._clock()
