@@ -166,8 +166,11 @@ class BeaconCore:
             self._counts["answered"] += 1
         else:
             due_modes = self._next_mode()
-            self._introduce([route for route in self._routes if route.mode in due_modes], now)
-            self._plan_fillers(now)
+            due_routes = [route for route in self._routes if route.mode in due_modes]
+            filler_routes = self._filler_routes(now)
+            # Sending the first filler now saves a wake-up. On the same route, one datagram serves as both.
+            self._introduce(dict.fromkeys(due_routes + filler_routes), now)
+            self._plan_later_fillers(filler_routes, now)
             modes |= self._take_beacon_modes(now, due_modes)
         self._announce(route for route in self._routes if route.mode in modes)
 
@@ -252,11 +255,10 @@ class BeaconCore:
             self._advertise_intervals()
             self._outgoing += [(route, self._announcer.announcement(now)) for route in routes]
 
-    def _plan_fillers(self, now: float) -> None:
-        """Plan the fillers for the links on which this node is responsible for them."""
-        self._fillers = []
+    def _filler_routes(self, now: float) -> list[BeaconRoute]:
+        """Return a route for each link on which this node is responsible for the fillers."""
         if self._announcer is None:
-            return
+            return []
         candidates = list(self._routes)
         if self.is_stretched or self._announcer.has_off_link_nodes():
             # Fillers would multiply the idle traffic of a large mesh, or of members that each have their own link.
@@ -269,10 +271,13 @@ class BeaconCore:
             if not route.interface.has(Flag.LOOPBACK) and self._announcer.is_first_on(name, heard_since):
                 # The first route is the broadcast. A switch may forward multicast only once a new node has joined.
                 routes.setdefault(name, route)
-        if routes:
-            pause = self._settings.interval / _FILLERS
-            times = (now + (number + 0.5) * pause for number in range(round(self.interval / pause)))
-            self._fillers = [(at, list(routes.values())) for at in times]
+        return list(routes.values())
+
+    def _plan_later_fillers(self, routes: list[BeaconRoute], now: float) -> None:
+        """Plan the fillers between the one that is sent now and the next announcement."""
+        pause = self._settings.interval / _FILLERS
+        count = round(self.interval / pause) if routes else 0
+        self._fillers = [(now + number * pause, routes) for number in range(1, count)]
 
     def _send_filler(self, now: float) -> None:
         _, routes = self._fillers.pop(0)

@@ -364,6 +364,21 @@ def test_an_announcement_accompanies_each_beacon_and_carries_the_interval() -> N
     assert kinds(core) == [b"ZRE", b"ZRE"]
 
 
+@pytest.mark.parametrize("routes", [[ETH0], [ETH0, GROUP]], ids=["broadcast", "rotating modes"])
+def test_each_wake_up_broadcasts_one_of_three_evenly_spaced_announcements(routes: list[BeaconRoute]) -> None:
+    core = announcing_core()
+    core.start(routes, 0.0)
+    core.datagrams_to_send()
+    wake_ups = []
+    for _ in range(12):
+        now = core.next_timeout()
+        wake_ups.append(now)
+        core.handle_timeout(now)
+        announced_on = [route for route, datagram in core.datagrams_to_send() if datagram.startswith(b"CVA")]
+        assert announced_on.count(ETH0) == 1
+    assert wake_ups == pytest.approx([1 + number / 3 for number in range(12)])
+
+
 def test_each_interface_carries_a_plain_beacon_before_zyre_misses_it() -> None:
     only_ipv6 = BeaconRoute(Mode.MULTICAST_V6, Interface("eth1", 3, LAN, 1, 6, "fe80::1", 64), "ff02::1")
     core = announcing_core()
