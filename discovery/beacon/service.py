@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
 from itertools import product
@@ -71,6 +72,9 @@ _LARGE_MESH_READ_DELAY = 0.02
 """Seconds of that delay. It is short, because each step of a handshake waits for it."""
 _MIN_BATCHED_RATE = 10.0
 """Announcements per second below which delaying reads would cause more wake-ups than it saves."""
+_REMEMBERED_BROADCASTS = 8
+"""How many of its latest broadcasts a node recognizes when the kernel loops them back, so that it need not decrypt and
+decode them. The announcer discards older ones by their UUID."""
 _BRIDGE_QUERY_INTERVAL = 0.1
 """Seconds between the two announcements of a new node on container bridges. Then it only listens."""
 _CHANGE_DEBOUNCE = 0.01
@@ -141,6 +145,7 @@ class BeaconService:
             hears_broadcasts=not is_unicast,
             read_delay=self._read_delay,
         )
+        self._own_broadcasts: deque[bytes] = deque(maxlen=_REMEMBERED_BROADCASTS)
         self._calm_after = settings.calm_after
         self._overrun = 0
         self._node_count = 0
@@ -340,7 +345,7 @@ class BeaconService:
         now = self._clock()
         announcer = self._announcer
         if datagram.data.startswith(PREFIX):
-            if announcer is not None:
+            if announcer is not None and datagram.data not in self._own_broadcasts:
                 announcer.receive(datagram.data, place, now)
             return
         if (sighting := self._core.receive_datagram(datagram.data, place, now, datagram.mode)) is None:
@@ -410,6 +415,7 @@ class BeaconService:
         if announcer is not None and announcer.reports:
             core.broadcast_reports(self._clock())
         for route, datagram in core.datagrams_to_send():
+            self._own_broadcasts.append(datagram)
             if not self._sockets.send(datagram, route):
                 core.send_failed()
         if announcer is not None:
