@@ -10,7 +10,8 @@ With --idle, the nodes only meet, so that the figures at rest are those of a sma
 runs with its default discovery, which adds mDNS to the beacons.
 
 The start lasts until every node has its peers and its messages, and five seconds more, in which covey closes the
-connections that it made while the mesh was small. The exit status is 1 if a program does not get that far.
+connections that it made while the mesh was small. With --idle, it is twenty seconds more, because mDNS repeats its
+first queries for fifteen. The exit status is 1 if a program does not get that far.
 """
 
 from __future__ import annotations
@@ -202,10 +203,12 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     add("--nodes", type=int, default=50, help="the robots and the dashboard (default: %(default)s)")
     add("--idle", action="store_true", help="let the nodes only meet")
     add("--no-zenoh", action="store_true", help="run only covey")
-    add("--settle", type=float, default=5, help="further seconds of the start (default: %(default)s)")
+    add("--settle", type=float, help="further seconds of the start (default: 5, or 20 with --idle)")
     add("--rest", type=float, default=10, help="seconds for the figures at rest (default: %(default)s)")
     add("--timeout", type=float, default=120, help="seconds to wait for the start (default: %(default)s)")
     arguments = parser.parse_args(argv)
+    if arguments.settle is None:
+        arguments.settle = 20 if arguments.idle else 5
     if not (1 if arguments.idle else 2) <= arguments.nodes <= 1000:  # A Linux bridge has at most 1023 ports.
         parser.error("--nodes must be between 2 and 1000; with --idle, it may also be 1")
     if arguments.rest <= 0 or arguments.settle < 0:
