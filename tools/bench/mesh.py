@@ -2,6 +2,9 @@
 
 covey nodes use `await publish` and `async for`, and discover each other through beacons in a private mesh. zenoh
 sessions use its blocking calls, and are given the endpoint to connect to.
+
+Both publish a new object each time, as a camera would. covey copies a large object into shared memory only once, so
+repeating the same one would spare it a copy that zenoh has to make.
 """
 
 from __future__ import annotations
@@ -85,19 +88,19 @@ async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter)
 
 async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     """Publish until killed, with one call for each message."""
-    payload = bytes(max(1, spec.size))
+    template = bytearray(max(1, spec.size))
     if spec.implementation == "zenoh":
         import zenoh
 
         session = _open_zenoh(spec.rendezvous["endpoint"])  # The session closes when it is garbage collected.
         publisher = session.declare_publisher(_STREAM, congestion_control=zenoh.CongestionControl.BLOCK)
         while True:
-            publisher.put(payload)
+            publisher.put(bytes(template))
     async with _new_node("publisher", **spec.rendezvous) as node:
         await node.wait_subscribed(_STREAM, spec.peers, timeout=60)
         publish = node.publish
         while True:
-            await publish(_STREAM, payload)
+            await publish(_STREAM, bytes(template))
 
 
 def _subscribe_zenoh(spec: WorkerSpec, reporter: ProgressReporter) -> None:
@@ -139,17 +142,17 @@ async def reply(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> 
 
 async def request(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Publish one request at a time; the result is the median round trip after the warm-up."""
-    payload = bytes(max(1, spec.size))
+    template = bytearray(max(1, spec.size))
     if spec.implementation == "zenoh":
         session = _open_zenoh(spec.rendezvous["endpoint"])
         replies = session.declare_subscriber(_REPLY)
         requests = session.declare_publisher(_REQUEST)
         _wait_until(lambda: requests.matching_status.matching)
-        _measure_round_trips(spec, reporter, lambda: (requests.put(payload), replies.recv()))
+        _measure_round_trips(spec, reporter, lambda: (requests.put(bytes(template)), replies.recv()))
         return
     async with _new_node("client", **spec.rendezvous) as node, node.subscribe(_REPLY) as replies:
         await node.wait_subscribed(_REQUEST, timeout=60)
-        await node.publish(_REQUEST, payload)
+        await node.publish(_REQUEST, bytes(template))
         await anext(replies)
         meter = ThroughputMeter(spec)
         samples = list[float]()
@@ -157,7 +160,7 @@ async def request(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -
         while burst := meter.next_burst():
             for _ in range(burst):
                 started = clock()
-                await node.publish(_REQUEST, payload)
+                await node.publish(_REQUEST, bytes(template))
                 await anext(replies)
                 samples.append(clock() - started)
         _report_round_trips(reporter, samples[-meter.measured :])
