@@ -1,11 +1,18 @@
-"""The options and the help that commands with topic patterns share."""
+"""What commands with topic patterns share: options, help, and a task for each pattern."""
 
 from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Coroutine, Iterable
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
 
 import click
 
 from .durations import Seconds
 from .options import Command
+
+T = TypeVar("T")
 
 PATTERN_HELP = (
     "A pattern without * is a prefix: temp/ matches temp/kitchen, and motor/1 also matches motor/10 unless --exact is"
@@ -30,3 +37,15 @@ def timestamps_option(command: Command) -> Command:
     """Add --timestamps."""
     text = "Begin each line with the time of publication, in ISO 8601. JSON always has it, as `sent`."
     return click.option("--timestamps", is_flag=True, help=text)(command)
+
+
+@asynccontextmanager
+async def in_tasks(coroutines: Iterable[Coroutine[Any, Any, T]]) -> AsyncIterator[list[asyncio.Task[T]]]:
+    """Run coroutines until the block ends. Unlike a TaskGroup, this does not wrap the errors that commands explain."""
+    tasks = [asyncio.create_task(coroutine, name="pattern") for coroutine in coroutines]
+    try:
+        yield tasks
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -27,6 +27,8 @@ _MAX_TAIL_BYTES = 256
 """The length to which `_tails` cuts its results, whose total size would otherwise be quadratic in the topic's."""
 _MAX_WARNED = 1000
 """The patterns for which a warning is remembered. A program may make up ever new ones."""
+_MAX_ASSIGNED = 100_000
+"""The topics whose first matching pattern is remembered. Any other topic is only matched again."""
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
 
@@ -214,6 +216,27 @@ class PatternIndex(Generic[P]):
             yield from self._by_level.find(_tails(topic), topic)
         if self._by_end.lengths:
             yield from self._by_end.find(end_keys(topic), topic)
+
+
+class FirstMatch:
+    """Assigns each topic to the first of several patterns that matches it.
+
+    A reader with one subscription for each pattern uses this to take every message only once.
+    """
+
+    def __init__(self, patterns: Sequence[str], *, exact: bool = False) -> None:
+        self._index = PatternIndex.of(TopicPattern(pattern, exact=exact) for pattern in patterns)
+        self._places: BoundedTable[str, int] = BoundedTable(_MAX_ASSIGNED)
+
+    def place_of(self, topic: str) -> int:
+        """Return the place of a topic's pattern in the sequence."""
+        if len(self._index) == 1:
+            return 0
+        place = self._places.get(topic)
+        if place is None:
+            place = min(self._index.find(topic.encode()), default=0)
+            self._places[topic] = place
+        return place
 
 
 class PrefixWarnings:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
+from collections.abc import Sequence
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import click
@@ -19,7 +22,7 @@ from covey.tools.nodes import (
 )
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import json_line, write_line, write_notice
-from covey.tools.patterns import max_age_option, pattern_options, timestamps_option
+from covey.tools.patterns import in_tasks, max_age_option, pattern_options, timestamps_option
 from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:
@@ -31,7 +34,7 @@ _MAX_NOTICES = 10
 
 
 @click.command(cls=MeshCommand, short_help="Print kept (retained) values.")
-@click.argument("topic", default="")
+@click.argument("topic", nargs=-1)
 @click.option(
     "--since", type=Duration(), help="Print everything that keepers stored in this period, such as 2h or 7d."
 )
@@ -42,7 +45,7 @@ _MAX_NOTICES = 10
 @wait_option("How long to look for nodes and their values.")
 @json_option
 def command(
-    topic: str,
+    topic: tuple[str, ...],
     options: MeshOptions,
     since: int | None,
     max_age: float | None,
@@ -52,14 +55,15 @@ def command(
     timestamps: bool,
     as_json: bool,
 ) -> int:
-    """Print the current values of a topic, or of all topics.
+    """Print the current values of one or more topics. Default: all topics.
 
-    {patterns}
+    {patterns} A value that matches several patterns is printed once.
 
     A notice says which values come from a keeper, because their publisher is gone. The exit status is 1 if no node
     keeps a matching value.
     """
     node = open_node(options, explains_itself=True)
+    patterns = topic or ("",)
 
     async def get() -> int:
         async with node:
@@ -71,9 +75,14 @@ def command(
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             timeout = _timeout(node, wait, unused) if start is None else None
-            messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
+            async with in_tasks(
+                node.get(pattern, exact=exact, since=start, max_age=max_age, timeout=timeout)
+                for pattern in patterns
+            ) as queries:
+                results = await asyncio.gather(*queries)
             why = no_peers_text(node)
             incomplete = incomplete_text(node)
+        messages = _merge(patterns, results, exact=exact, by_time=since is not None)
         for message in messages:
             if as_json:
                 write_line(json_line(message_fields(message)))
@@ -89,6 +98,22 @@ def command(
         return 0 if messages else 1
 
     return run_interruptible(get)
+
+
+def _merge(
+    patterns: Sequence[str], results: Sequence[list[TopicMessage]], *, exact: bool, by_time: bool
+) -> list[TopicMessage]:
+    """Return the results for several patterns as one, with each message once, in the order of `Node.get`."""
+    from covey.mesh.topics.dates import sent_of
+    from covey.mesh.topics.pattern import FirstMatch
+
+    first_match = FirstMatch(patterns, exact=exact)
+    merged: list[TopicMessage] = []
+    for place, messages in enumerate(results):
+        merged += [message for message in messages if first_match.place_of(message.topic) == place]
+    # The sort is stable, so each topic's current value stays last.
+    merged.sort(key=sent_of if by_time else attrgetter("topic"))
+    return merged
 
 
 def _timeout(node: Node, wait: float, unused: float) -> float:

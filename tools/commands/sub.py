@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,7 +13,7 @@ from covey.tools.message_reports import message_fields, message_line
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, write_notice
-from covey.tools.patterns import max_age_option, pattern_options, timestamps_option
+from covey.tools.patterns import in_tasks, max_age_option, pattern_options, timestamps_option
 from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
@@ -29,7 +31,7 @@ _LOSSES = {
 
 
 @click.command(cls=MeshCommand, short_help="Print published messages.")
-@click.argument("topic", default="")
+@click.argument("topic", nargs=-1)
 @pattern_options
 @max_age_option
 @timestamps_option
@@ -39,10 +41,13 @@ _LOSSES = {
     "--eager", is_flag=True, help="Connect to every node in advance, so that a first message is not delayed."
 )
 @json_option
-def command(topic: str, options: MeshOptions, count: int | None, max_age: float | None, **flags: bool) -> int:
-    r"""Print a topic's messages: kept (retained) values first, then live ones. Default: all topics.
+def command(
+    topic: tuple[str, ...], options: MeshOptions, count: int | None, max_age: float | None, **flags: bool
+) -> int:
+    r"""Print the messages of one or more topics: kept (retained) values first, then live ones. Default: all topics.
 
-    {patterns}
+    {patterns} A message that matches several patterns is printed once. Messages of different patterns may be printed
+    in another order than they were published.
 
     Each message is one line, `topic value`, with non-text bytes shown as \xNN. With --json, read numbers, text, lists
     and dicts from `value`; the encoded message is in `data` if it is text, or else in `data_base64`. Notices count the
@@ -52,7 +57,7 @@ def command(topic: str, options: MeshOptions, count: int | None, max_age: float 
 
     async def listen() -> int:
         async with node:
-            await print_messages(node, topic, count, max_age=max_age, **flags)
+            await print_messages(node, topic or ("",), count, max_age=max_age, **flags)
         return 0
 
     return run_interruptible(listen) if count else run_daemon(listen, prints_data=True)
@@ -60,7 +65,7 @@ def command(topic: str, options: MeshOptions, count: int | None, max_age: float 
 
 async def print_messages(
     node: Node,
-    topic: str,
+    patterns: Sequence[str],
     count: int | None,
     *,
     as_json: bool,
@@ -70,26 +75,45 @@ async def print_messages(
     timestamps: bool = False,
 ) -> None:
     """Print messages as they arrive, at most `count`."""
+    from covey.mesh.topics.pattern import FirstMatch
+
+    first_match = FirstMatch(patterns, exact=exact)
+    subscriptions = [
+        node.subscribe(pattern, exact=exact, max_age=max_age, eager=eager) for pattern in patterns
+    ]
     printed = 0
-    subscription = node.subscribe(topic, exact=exact, max_age=max_age, eager=eager)
-    async with subscription as messages, LineWriter() as output:
-        with _LossNotices(messages):
-            async for message in messages:
-                if as_json:
-                    line = json_line(message_fields(message))
-                else:
-                    line = message_line(message, with_time=timestamps)
-                await output.write(line)
-                printed += 1
-                if printed == count:
-                    return
+
+    async def print_from(place: int, output: LineWriter) -> None:
+        nonlocal printed
+        async for message in subscriptions[place]:
+            if printed == count:  # Another subscription has brought the last message.
+                return
+            if first_match.place_of(message.topic) != place:
+                continue
+            printed += 1
+            if as_json:
+                line = json_line(message_fields(message))
+            else:
+                line = message_line(message, with_time=timestamps)
+            await output.write(line)
+            if printed == count:
+                return
+
+    async with AsyncExitStack() as stack:
+        for subscription in subscriptions:
+            await stack.enter_async_context(subscription)
+        output = await stack.enter_async_context(LineWriter())
+        stack.enter_context(_LossNotices(subscriptions))
+        async with in_tasks(print_from(place, output) for place in range(len(patterns))) as printers:
+            finished, _ = await asyncio.wait(printers, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.gather(*finished)  # This raises their errors.
 
 
 class _LossNotices:
-    """Reports the losses of a subscription periodically and at the end, because no message may follow them."""
+    """Reports the losses of subscriptions periodically and at the end, because no message may follow them."""
 
-    def __init__(self, messages: Subscription[Any]) -> None:
-        self._messages = messages
+    def __init__(self, subscriptions: Sequence[Subscription[Any]]) -> None:
+        self._subscriptions = subscriptions
         self._reported = dict.fromkeys(_LOSSES, 0)
 
     def __enter__(self) -> None:
@@ -102,7 +126,7 @@ class _LossNotices:
 
     def _report(self) -> None:
         for counter, reason in _LOSSES.items():
-            total = getattr(self._messages, counter)
+            total = sum(getattr(subscription, counter) for subscription in self._subscriptions)
             if count := total - self._reported[counter]:
                 write_notice(f"{count} messages {counter}, {reason}")
             self._reported[counter] = total

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from msgspec.structs import replace
 
-from covey.mesh.topics.pattern import PatternIndex, TopicPattern
+from covey.mesh.topics.pattern import FirstMatch
 from covey.mesh.topics.subscription import inbox_of
 
 from .clock import steady_time
@@ -46,9 +46,7 @@ class Recorder:
     def __init__(self, node: Node, patterns: Sequence[str], sink: Sink, *, exact: bool = False) -> None:
         self._sink = sink
         self._subscriptions = [inbox_of(node.subscribe(pattern, exact=exact)) for pattern in patterns]
-        self._patterns = PatternIndex.of(TopicPattern(pattern, exact=exact) for pattern in patterns)
-        self._first_match: dict[str, int] = {}
-        """Index of the first matching pattern for each topic."""
+        self._first_match = FirstMatch(patterns, exact=exact)
         self._group = asyncio.TaskGroup()
         self._workers: list[asyncio.Task[None]] = []
         self._reported = 0
@@ -88,18 +86,10 @@ class Recorder:
         self._reported += sum([message.missed for message in messages])
         if len(self._subscriptions) > 1:
             messages = [
-                message for message in messages if self._first_matching_pattern(message.topic) == number
+                message for message in messages if self._first_match.place_of(message.topic) == number
             ]
         if messages:
             self._sink.put(messages, steady_time())
-
-    def _first_matching_pattern(self, topic: str) -> int:
-        """Return the index of the first pattern that matches a topic, so that no message is recorded twice."""
-        index = self._first_match.get(topic)
-        if index is None:
-            index = min(self._patterns.find(topic.encode()), default=0)
-            self._first_match[topic] = index
-        return index
 
 
 class RingBuffer:

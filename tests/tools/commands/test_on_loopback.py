@@ -258,3 +258,20 @@ def test_values_are_kept_stored_and_read(start: Start, options: list[str], tmp_p
     found = run_covey("get", "robot/*/pose", *WAITING, *options)
     assert (found.returncode, found.stdout) == (0, 'robot/7/pose {"x": 1}\n')
     assert run_covey("get", "other", *options, "--wait", "0.5").returncode == 1
+
+
+def test_a_message_that_matches_two_patterns_is_printed_once(start: Start, options: list[str]) -> None:
+    _, interface, _, mesh, _, secret_file = options
+    topics = ["a/1", "a/2", "b/1"]
+    with covey.blocking.Node(mesh=mesh, secret=covey.Secret.load(secret_file), interface=interface) as node:
+        for topic in topics:
+            node.publish(topic, "kept", keep=True)
+        subscriber = start("sub", "a/", "*/1", "--count", "303")
+        assert sorted(subscriber.line() for _ in topics) == [f"{topic} kept\n" for topic in topics]
+        for number in range(100):
+            for topic in (*topics, "b/2"):
+                node.publish(topic, number)
+        printed = [subscriber.line().split() for _ in range(300)]
+    for topic in topics:
+        assert [int(value) for name, value in printed if name == topic] == [*range(100)]
+    assert (subscriber.line(), subscriber.process.wait(TIMEOUT)) == ("", 0)

@@ -18,26 +18,33 @@ MESSAGES = [
 
 async def test_messages_are_printed_until_the_count_is_reached(capfd: pytest.CaptureFixture[str]) -> None:
     node = FakeNode(messages=MESSAGES)
-    await print_messages(node, "temp/", 2, as_json=False)
+    await print_messages(node, ["temp/"], 2, as_json=False)
     assert node.patterns == ["temp/"]
     assert capfd.readouterr().out == "temp/kitchen 21.5\ntemp/cellar \\x00\\xff\n"
 
 
 async def test_timestamps_begin_each_line(capfd: pytest.CaptureFixture[str]) -> None:
     message = TopicMessage("t", b"1", peer(), published=1_700_000_000_250_000_000)
-    await print_messages(FakeNode(messages=[message]), "", 1, as_json=False, timestamps=True)
+    await print_messages(FakeNode(messages=[message]), [""], 1, as_json=False, timestamps=True)
     time, line = capfd.readouterr().out.split(" ", 1)
     assert (datetime.fromisoformat(time).timestamp(), line) == (1_700_000_000.25, "t 1\n")
 
 
 async def test_losses_are_reported_once(capfd: pytest.CaptureFixture[str], monkeypatch) -> None:
     monkeypatch.setattr(FakeSubscription, "missed", 7)
-    await print_messages(FakeNode(messages=MESSAGES), "", 2, as_json=False)
+    await print_messages(FakeNode(messages=MESSAGES), [""], 2, as_json=False)
     assert capfd.readouterr().err.count("7 messages missed") == 1
 
 
 async def test_json_keeps_every_byte(capfd: pytest.CaptureFixture[str]) -> None:
-    await print_messages(FakeNode(messages=MESSAGES), "", 2, as_json=True)
+    await print_messages(FakeNode(messages=MESSAGES), [""], 2, as_json=True)
     first, second = map(json.loads, capfd.readouterr().out.splitlines())
     assert (first["topic"], first["data"]) == ("temp/kitchen", "21.5")
     assert second["data_base64"] == "AP8="
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+async def test_the_count_applies_to_all_patterns_together(capfd, count) -> None:
+    await print_messages(FakeNode(messages=MESSAGES), ["*/cellar", "temp/", "temp/"], count, as_json=False)
+    topics = [line.split()[0] for line in capfd.readouterr().out.splitlines()]
+    assert len(topics) == len(set(topics)) == count
