@@ -24,7 +24,7 @@ from covey.system.clock import ClockSteps
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.unexpected import note
 
-from ..values.codec import MSGPACK, check_type, decode_value, decoder
+from ..values.codec import MSGPACK, check_type, decode_value, decoder, parse_value
 from ..values.deferred import DeferredType
 from .callback import CallbackRunner, check_callback
 from .dates import is_undated, sent_of
@@ -465,8 +465,9 @@ class Inbox(MessageQueue, Generic[T]):
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
         """Decode a message's value as the expected type. If that fails, count and log it, and return None."""
+        read = decode_value if message.deleted else parse_value  # A deletion is no empty text.
         try:
-            value = decode_value(message.encoding, message.data, self._kind)
+            value = read(message.encoding, message.data, self._kind)
         except Exception as error:  # The application's type may raise anything.
             if message.deleted:
                 return self._read_deletion(message)

@@ -22,7 +22,17 @@ from covey.errors import InvalidValue, MessageTooLarge, OptionError
 from ..headers import MAX_FRAME_SIZE
 from .arrays import encode_array, encode_ndarray, from_extension, is_instance, is_ndarray, to_extension
 from .deferred import DeferredType, Encoded, Unconverted
-from .models import PLAIN_TYPES, dump_protobuf, is_protobuf, is_pydantic, is_repeated_field, parse_protobuf
+from .models import (
+    PLAIN_TYPES,
+    alternatives,
+    dump_protobuf,
+    is_alias,
+    is_protobuf,
+    is_pydantic,
+    is_record,
+    is_repeated_field,
+    parse_protobuf,
+)
 from .parts import may_hold_dataclass, replace_parts
 from .tables import is_pandas_time, to_plain_time
 
@@ -300,6 +310,8 @@ def decoder(kind: Any) -> Decoder:
     from .kinds import check_decodable, describe, is_pydantic_dataclass, pydantic_reader, walk
 
     reader = pydantic_reader(kind)
+    if reader is None and is_alias(kind) and type(kind).__module__ == "typing_extensions":
+        return decoder(kind.__value__)  # msgspec does not know the backport.
     if reader is not None:
         return _mixed_decoder(
             describe(kind), reader.read, partial(reader.read, is_json=True), for_pydantic=True
@@ -340,8 +352,6 @@ def check_type(kind: Any) -> None:
 def read_value(encoding: int, data: bytes, kind: Any) -> Any:
     """Return the value in `data` as an object of a type, for `value_as` and the answers of calls.
 
-    Commands, programs and MQTT clients send plain bytes. If another type is expected, they are read as JSON or text.
-
     Raises:
         InvalidValue: the data is invalid, or the value has another type.
     """
@@ -350,12 +360,37 @@ def read_value(encoding: int, data: bytes, kind: Any) -> Any:
     if encoding == Encoding.BYTES and is_pydantic(kind) and data[:1] == b'"':
         # A model whose JSON is a string would take the quotes for a part of its text.
         encoding = Encoding.ANY
+    return parse_value(encoding, data, kind)
+
+
+def parse_value(encoding: int, data: bytes, kind: Any) -> Any:
+    """Like `decode_value`, but parse the bytes or the text that a type does not accept as they are.
+
+    Commands, programs and MQTT clients send plain bytes, which are read as JSON or text. Text is read as JSON only for
+    a model or a dataclass, because `"21.5"` is no number.
+    """
     try:
         return decode_value(encoding, data, kind)
-    except InvalidValue:
+    except InvalidValue as error:
+        if encoding == Encoding.TEXT and any(map(is_record, alternatives(kind))):
+            return _parse_record(data, kind, error)
         if encoding != Encoding.BYTES:
             raise
     return decode_value(Encoding.ANY, data, kind)
+
+
+def _parse_record(text: bytes, kind: Any, refusal: InvalidValue) -> Any:
+    """Return the model or dataclass whose JSON is `text`. Other text raises `refusal`, the error for it as text."""
+    text = without_bom(text)
+    try:
+        value = decode_value(Encoding.JSON, text, kind)
+    except InvalidValue:
+        if text.lstrip().startswith((b"{", b"[")):
+            raise
+        raise refusal from refusal.__cause__
+    if not is_record(type(value)):  # It is another member of a union.
+        raise refusal
+    return value
 
 
 _pack = msgspec.msgpack.Encoder(enc_hook=_encode_other).encode

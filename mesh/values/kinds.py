@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import is_dataclass
 from datetime import datetime
 from types import NoneType, UnionType
-from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin
+from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin, get_type_hints
 
 from msgspec import Raw, inspect, msgpack
 
 from .model_reader import ModelReader
-from .models import is_protobuf, is_pydantic, origin_of
+from .models import is_alias, is_protobuf, is_pydantic, origin_of
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
 """What MessagePack is decoded to if no type is named, apart from arrays."""
@@ -79,18 +80,34 @@ def _names_pydantic(kind: Any, aliases: tuple[Any, ...] = ()) -> bool:
 
     Args:
         kind: the type.
-        aliases: those that enclose it. An alias may refer to itself.
+        aliases: the aliases and dataclasses that enclose it, which may refer to themselves.
     """
     origin = origin_of(kind)
-    is_new_alias = type(origin).__name__ == "TypeAliasType" and origin not in aliases
-    with suppress(NameError):  # Its value is evaluated only now. `check_decodable` reports an undefined name.
-        if is_new_alias and _names_pydantic(origin.__value__, (*aliases, origin)):
+    with suppress(
+        NameError
+    ):  # Annotations are evaluated only now. `check_decodable` reports an undefined name.
+        parts = () if origin in aliases else _hidden_parts(origin)
+        if any(_names_pydantic(part, (*aliases, origin)) for part in parts):
             return True
     cls = kind if isinstance(kind, type) else type(kind)
     package = cls.__module__.partition(".")[0]
     if is_pydantic(origin) or package in _PYDANTIC_PACKAGES:
         return True
     return any(_names_pydantic(argument, aliases) for argument in get_args(kind))
+
+
+def _hidden_parts(kind: Any) -> Iterable[Any]:
+    """Return the value of an alias, or the fields of a dataclass that msgspec refuses, as for a union of models."""
+    if is_alias(kind):
+        return [kind.__value__]
+    if (
+        isinstance(kind, type)
+        and is_dataclass(kind)
+        and not is_pydantic(kind)
+        and isinstance(describe(kind), inspect.AnyType)
+    ):
+        return get_type_hints(kind, include_extras=True).values()
+    return ()
 
 
 def _with_instance_checks(kind: Any) -> Any:
@@ -128,6 +145,8 @@ def check_decodable(kind: Any) -> None:
         info = inspect.type_info(kind)
     except NameError as error:
         raise TypeError(f"the annotations of {kind} cannot be resolved: {error}") from error
+    except RecursionError:
+        raise TypeError(f"{kind} has an alias that refers to itself; use a dataclass for that part") from None
     for part in walk(info, only_required=True):
         if isinstance(part, inspect.CustomType) and not _can_be_decoded(part.cls):
             raise TypeError(
@@ -140,7 +159,7 @@ def describe(kind: Any) -> inspect.Type:
     """Return msgspec's description of a type, or that of `Any` if only pydantic understands it."""
     try:
         return inspect.type_info(kind)
-    except (NameError, TypeError):
+    except (NameError, TypeError, RecursionError):
         return inspect.AnyType()
 
 

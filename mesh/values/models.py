@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from functools import lru_cache
 from importlib import import_module
-from typing import Any, Final, get_origin
+from types import UnionType
+from typing import Annotated, Any, Final, Union, get_args, get_origin
 
 PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
 """Encoding these runs no application code."""
@@ -26,6 +27,35 @@ def origin_of(kind: Any) -> Any:
     return get_origin(kind) or kind
 
 
+def is_alias(kind: Any) -> bool:
+    """Return whether a type is the result of a `type` statement, or of its backport in `typing_extensions`."""
+    return type(kind).__name__ == "TypeAliasType"
+
+
+def alternatives(kind: Any, aliases: tuple[Any, ...] = ()) -> list[Any]:
+    """Return the members of a union, or else the type itself, without their aliases and constraints.
+
+    Args:
+        kind: the type.
+        aliases: those that enclose it. An alias may refer to itself.
+    """
+    origin = origin_of(kind)
+    if is_alias(origin):
+        if origin in aliases:
+            return []
+        members = alternatives(origin.__value__, (*aliases, origin))
+        for parameter, argument in zip(origin.__type_params__, get_args(kind), strict=False):
+            if parameter in members:
+                members.remove(parameter)
+                members += alternatives(argument, aliases)
+        return members
+    if origin is Annotated:
+        return alternatives(get_args(kind)[0], aliases)
+    if origin in (Union, UnionType):
+        return [member for argument in get_args(kind) for member in alternatives(argument, aliases)]
+    return [kind]
+
+
 def is_binary(part: Any) -> bool:
     """Return whether a value is bytes that are not UTF-8, for which pydantic has no JSON by default."""
     if not isinstance(part, (bytes, bytearray)):
@@ -40,6 +70,15 @@ def is_binary(part: Any) -> bool:
 def is_pydantic(kind: Any) -> bool:
     """Return whether a type is a pydantic model or a pydantic dataclass."""
     return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__")
+
+
+def is_record(kind: Any) -> bool:
+    """Return whether a type is a dataclass, or a model of pydantic, msgspec, attrs or protobuf."""
+    cls = origin_of(kind)
+    has_fields = any(
+        hasattr(cls, name) for name in ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__")
+    )
+    return has_fields or is_pydantic(cls) or is_protobuf(cls)
 
 
 def is_root_model(value: Any) -> bool:
