@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf
-from typing import Any, ClassVar, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeAlias, TypeVar, overload
 
 import msgspec
 
@@ -16,7 +16,13 @@ from ..peer import Peer
 from ..topics.properties import Attributes
 from ..values.codec import decode_value, read_value
 
-T = TypeVar("T")
+if TYPE_CHECKING:
+    import typing_extensions
+
+    T_co = typing_extensions.TypeVar("T_co", covariant=True, default=Any)
+else:
+    T_co = TypeVar("T_co", covariant=True)
+V = TypeVar("V")
 
 
 class InvalidRequest(InvalidValue):
@@ -40,8 +46,11 @@ class CallState(msgspec.Struct, gc=False):
     is_cancelled: bool = False
 
 
-class Call(Value, dict=True):
-    """A peer's call to one of this node's services."""
+class Call(Value, Generic[T_co], dict=True):
+    """A peer's call to one of this node's services.
+
+    The handler of `serve(..., type=Plan)` takes a `Call[Plan]`. In a plain `Call`, `value` may have any type.
+    """
 
     peer: Peer
     """The caller: the node at the other end of the connection."""
@@ -52,6 +61,8 @@ class Call(Value, dict=True):
     """The format of `data` (`Encoding`)."""
     _state: ClassVar[CallState] = CallState()
     """A call that runs has its own. It is not a field, because it changes, and takes no part in comparisons."""
+    _value: ClassVar[Any] = msgspec.UNSET
+    """A call of a service with `type=` has its own: the converted request."""
 
     @property
     def properties(self) -> Mapping[str, str]:
@@ -76,31 +87,40 @@ class Call(Value, dict=True):
         return state.is_cancelled
 
     @property
-    def value(self) -> Any:
-        """The request: bytes, a number, text, dict, list or array.
+    def value(self) -> T_co:
+        """The request: bytes, a number, text, dict, list or array, or an object of the service's type.
 
         Raises:
             InvalidValue: the data is invalid; unless the handler catches it, the caller gets a `ServiceError`.
         """
-        try:
-            return decode_value(self.encoding, self.data)
-        except InvalidValue as error:
-            raise InvalidRequest(str(error)) from error.__cause__
+        value: T_co = self._value
+        if value is msgspec.UNSET:
+            try:
+                value = decode_value(self.encoding, self.data)
+            except InvalidValue as error:
+                raise InvalidRequest(str(error)) from error.__cause__
+        return value
 
-    def value_as(self, kind: type[T]) -> T:
+    @overload
+    def value_as(self, kind: type[V]) -> V: ...
+
+    @overload
+    def value_as(self, kind: object) -> Any: ...
+
+    def value_as(self, kind: Any) -> Any:
         """Return the request as an object of a type: a dataclass, `msgspec.Struct`, `dict[str, float]` ...
 
-        A request of plain bytes, as `covey call` sends, is read as JSON or text.
+        A request of plain bytes, as `covey call` sends, is read as JSON or text. Text is read as JSON only for a model
+        or a dataclass.
 
         Raises:
             InvalidValue: it has another type; unless the handler catches it, the caller gets a `ServiceError` with the
                 code `"invalid-request"`.
         """
         try:
-            value: T = read_value(self.encoding, self.data, kind)
+            return read_value(self.encoding, self.data, kind)
         except InvalidValue as error:
             raise InvalidRequest(str(error)) from error.__cause__
-        return value
 
 
 Handler: TypeAlias = "Callable[[Call], Awaitable[object] | object]"

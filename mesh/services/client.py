@@ -20,8 +20,10 @@ from covey.errors import (
     ProviderGone,
     ServiceError,
     SocketClosed,
+    original_text,
 )
 from covey.internals import ResumingFuture
+from covey.suggestions import closest
 from covey.system.clock import boot_time
 
 from ..peer import Peer
@@ -67,6 +69,10 @@ _OFFERS_STEP = 0.5
 _MAX_CLOCKS = MAX_NODES
 """The providers whose clocks are remembered. They outlast exits, so this bounds the memory in a mesh of short
 programs."""
+_INTERNAL_PREFIXES = ("$covey/", "port://", "mesh://")
+"""Services of these names belong to covey itself, or only announce a port or a socket."""
+_MIN_SIMILARITY = 0.7
+"""One wrong letter in four still counts as a typo."""
 NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 _LEFT = "the node left the mesh during the call"
 _NO_SLOT = "; the call did not start, because no slot was free"
@@ -95,8 +101,10 @@ class Caller:
         peer_of: Callable[[UUID], Peer | None],
         may_offer: Callable[[Peer, str], bool],
         is_own: Callable[[str], bool],
+        may_call: Callable[[str], bool] = lambda _service: True,
     ) -> None:
         self.providers = Providers()
+        self._may_call = may_call
         self._is_own = is_own
         self.sender = sender
         self.made = 0
@@ -225,7 +233,7 @@ class Caller:
         errors = [call.outcome.error for call in refused if isinstance(call.outcome, NotStarted)]
         reason = next(filter(None, reversed(errors)), None)
         if peer is not None:
-            raise reason or NoService(service, peer.name)
+            raise reason or self.no_service(service, peer)
         tried = {call.peer.uuid for call in refused if call.number}
 
         def is_found() -> bool:
@@ -267,12 +275,25 @@ class Caller:
             return _WAS_WAITING + limits
         return (_NO_SLOT if call.code == NO_SLOT else _NOT_READY) + limits
 
-    def no_service(self, service: str) -> NoService:
-        """Return the error for a service that no peer offers."""
-        if self._is_own(service):
+    def no_service(self, service: str, peer: Peer | None = None) -> NoService:
+        """Return the error for a service that no peer offers, or that the chosen `peer` does not."""
+        if peer is None and self._is_own(service):
             reason = f"only this node offers the service {service!r}, and {NOT_ITSELF}"
             return NoService(service, reason=reason)
-        return NoService(service)
+        error = NoService(service, "" if peer is None else peer.name)
+        if similar := self._similar_service(service, peer):
+            error.args = (f"{original_text(error)}; did you mean {similar!r}?",)
+        return error
+
+    def _similar_service(self, service: str, peer: Peer | None) -> str:
+        """Return the most similar service that this node could call instead; empty if there is none."""
+
+        def is_callable(name: str) -> bool:
+            is_offered = any(self.candidates(name)) if peer is None else self.provider(peer.uuid, name)
+            return bool(is_offered) and self._may_call(name) and not name.startswith(_INTERNAL_PREFIXES)
+
+        others = [name for name in self.providers.services() if name != service and is_callable(name)]
+        return closest(service, others, _MIN_SIMILARITY)
 
     def candidates(self, service: str) -> Iterator[Peer]:
         """Yield the peers that offer a service and are permitted to."""

@@ -55,6 +55,7 @@ class ServiceDispatcher:
         permits: returns whether a peer may send a kind of message about a service; a refusal is reported.
         may_offer: returns whether a peer may offer a service; a refusal is not reported.
         authorize: raises PermissionDenied unless this node may offer a service.
+        may_call: returns whether this node may call a service.
 
     Attributes:
         observers: functions to call when this node's own services have changed.
@@ -69,6 +70,7 @@ class ServiceDispatcher:
         permits: Callable[[Peer, type, str], bool] = lambda _peer, _request, _service: True,
         may_offer: Callable[[Peer, str], bool] = lambda _peer, _service: True,
         authorize: Callable[[str], object] = lambda _service: None,
+        may_call: Callable[[str], bool] = lambda _service: True,
     ) -> None:
         self.observers: list[Callable[[], None]] = []
         self.proxied: set[str] = set()
@@ -87,7 +89,7 @@ class ServiceDispatcher:
         self.may_offer = may_offer
         self._authorize = authorize
         self._provider: Provider | None = None
-        self.caller = Caller(sender, self._peer_of, self.may_offer, lambda name: name in self.names)
+        self.caller = Caller(sender, self._peer_of, self.may_offer, lambda name: name in self.names, may_call)
         for peer in members.peers():
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)

@@ -60,12 +60,20 @@ class Services:
         self._discovery = members.discovery
         self._caller = dispatcher.caller
 
-    def serve(self, name: str, handler: Handler, limit: int, *, thread: bool, drain: float) -> Serving:
+    def serve(
+        self, name: str, handler: Handler, limit: int, *, thread: bool, drain: float, kind: Any
+    ) -> Serving:
         """Implement `Node.serve`."""
+        from .handlers import warn_if_takes_request, with_request_type
+
         if not callable(handler):
             raise TypeError(f"handler must be a function that takes a Call, not {type(handler).__name__}")
         if limit < 1:
             raise OptionError("limit", f"must be at least 1; got {limit}")
+        check_type(kind)
+        warn_if_takes_request(name, handler)
+        if kind is not Any:
+            handler = with_request_type(handler, kind)
         return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)
 
     def call(
@@ -149,7 +157,7 @@ class Services:
         waited = clock() - began
         has_timed_out = bool(timeout and waited >= timeout)
         if chosen is not None and has_timed_out and service not in chosen.services:
-            raise NoService(service, chosen.name)
+            raise self._caller.no_service(service, chosen)
         if isinstance(timeout, timeouts.Default) and not has_timed_out:
             waited = 0.0
         return chosen, waited

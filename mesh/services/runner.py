@@ -85,10 +85,11 @@ only `Provider.reply` knows the number of the call."""
 
 def is_async(handler: Callable[..., object]) -> bool:
     """Whether a function, or a callable object, is defined with `async def`."""
-    return _is_kind(handler, inspect.iscoroutinefunction) or _is_kind(handler, inspect.isasyncgenfunction)
+    return is_kind(handler, inspect.iscoroutinefunction) or is_kind(handler, inspect.isasyncgenfunction)
 
 
-def _is_kind(handler: Callable[..., object], test: Callable[[object], bool]) -> bool:
+def is_kind(handler: Callable[..., object], test: Callable[[object], bool]) -> bool:
+    """Whether a function, or a callable object, passes a test such as `inspect.isgeneratorfunction`."""
     return test(handler) or test(type(handler).__call__)
 
 
@@ -173,7 +174,7 @@ class Runner:
         self._threads = ThreadCache() if thread else None
         self._application = application_loop()
         self._uses_threads = thread or self._application is not None
-        self._is_lazy = is_async(handler) or _is_kind(handler, inspect.isgeneratorfunction)
+        self._is_lazy = is_async(handler) or is_kind(handler, inspect.isgeneratorfunction)
         """Whether calling the handler runs none of its code yet."""
         self._is_concurrent = thread or self._is_lazy
         """False while the handler is assumed to do all its work in the event loop, one call at a time."""

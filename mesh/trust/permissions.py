@@ -188,6 +188,10 @@ class PermissionChecks:
         """Whether a peer may offer a service now; a refusal is not reported."""
         return self.trust.permissions_of(peer.public_key).allow(Action.OFFER, service)
 
+    def may_call(self, service: str) -> bool:
+        """Whether this node may call a service now."""
+        return self.trust.permissions_of(None).allow(Action.CALL, service)
+
     def denied(self, action: Action | str, subject: str, source: str, who: str) -> None:
         """Report that a peer tried something without permission."""
         verb = _VERBS[action] if isinstance(action, Action) else action

@@ -265,7 +265,10 @@ class NoRoute(CoveyError):
 
 
 class NoService(NoRoute):
-    """No node offers a service of this name, or the requested peer does not."""
+    """No node offers a service of this name, or the requested peer does not.
+
+    The message names a similar service, if there is one that this node may call.
+    """
 
     def __init__(self, service: str, peer: str = "", *, reason: str = "") -> None:
         default = f"{peer} offers no service {service!r}" if peer else f"nobody offers a service {service!r}"

@@ -22,7 +22,26 @@ covey.Node.from_environment(mseh="lab")  # type: ignore[call-arg]
 covey.blocking.Node.from_environment(mseh="lab")  # type: ignore[call-arg]
 
 
+def typed(call: covey.Call[int]) -> int:
+    return assert_type(call.value, int)
+
+
+async def plain(call: covey.Call) -> None:
+    assert_type(call.value, Any)
+    assert_type(call.value_as(int), int)
+    call.value_as(int | str)
+
+
+def read(message: covey.TopicMessage) -> None:
+    assert_type(message.value_as(int), int)
+    message.value_as(int | str)
+
+
 async def with_asyncio(node: covey.Node) -> None:
+    node.serve("sum", typed, type=int)
+    node.serve("sum", lambda call: assert_type(call.value, int), type=int)
+    node.serve("sum", plain, type=int | str)
+    node.serve("sum", plain)
     assert_type(await node.call("sum", type=int), int)
     assert_type(await node.call("sum"), Any)
     assert_type(node.subscribe("t", type=int), covey.Subscription[int])
@@ -36,6 +55,9 @@ async def with_asyncio(node: covey.Node) -> None:
 
 
 def with_threads(node: covey.blocking.Node) -> None:
+    node.serve("sum", typed, type=int)
+    node.serve("sum", lambda call: assert_type(call.value, int), type=int)
+    node.serve("sum", plain)
     assert_type(node.call("sum", type=int), int)
     assert_type(node.subscribe("t", type=int), covey.blocking.Subscription[int])
     assert_type(node.current("t", type=int, max_age=5), covey.TopicMessage[int] | None)

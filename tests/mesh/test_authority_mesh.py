@@ -475,6 +475,14 @@ async def test_service_permissions_are_enforced_locally(ca: CertificateAuthority
     assert cook.statistics().calls == 1
 
 
+async def test_only_a_permitted_service_is_suggested(ca: CertificateAuthority, enter: Factory) -> None:
+    a, cook = await enter(ca.member("a")), await enter(ca.member("cook", COOK))
+    async with a.serve("fridge2", bytes_of):
+        await cook.wait_for_service("fridge2", timeout=60)
+        with pytest.raises(NoService, match=r"service 'fridge'$"):
+            await cook.call("fridge")
+
+
 async def test_service_permissions_are_enforced_by_peers(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

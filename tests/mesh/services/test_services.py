@@ -106,6 +106,21 @@ async def test_a_service_that_is_never_offered_causes_a_warning(enter: Factory) 
         node.serve("echo", echo)
 
 
+async def test_the_error_for_a_mistyped_service_names_a_similar_one(enter: Factory) -> None:
+    a, b, c = await enter("a", settle=0.05), await enter("b"), await enter("c")
+    async with b.serve("$covey/door", echo), b.serve("window", echo):
+        await a.wait_for_service("window", timeout=60)
+        await a.wait_for_peers(2, timeout=60)
+        for peer in (None, "b"):
+            with pytest.raises(NoService, match=r"service 'windw'; did you mean 'window'\?$"):
+                await a.call("windw", peer=peer)
+        with pytest.raises(NoService, match="did you mean 'window'"):
+            await anext(a.call_all("windw"))
+        for service, peer in (("windw", c.name), ("kitchen", None), ("covey/door", None)):
+            with pytest.raises(NoService, match=f"service '{service}'$"):
+                await a.call(service, peer=peer)
+
+
 async def test_calling_a_service_that_nobody_offers_raises(enter: Factory) -> None:
     a, b = await enter("a", settle=0.05), await enter("b")
     await a.wait_for_peers(1, timeout=60)

@@ -111,6 +111,29 @@ async def test_the_clients_of_a_broker_and_the_mesh_share_its_calls(serve, conne
     assert sorted(answers) == [b"device"] * (RUNNING + 1) + [b"program"]
 
 
+async def test_a_client_is_told_no_names_of_other_services(serve, connect, program):
+    port, node = await serve()
+    client = await connect(port, "client")
+    await client.subscribe("$error/+")
+    async with program.serve("window", print):
+        await node.wait_for_service("window", timeout=TIMEOUT)
+        client.publish("$call/windw/1", b"")
+        assert (await client.message())[1] == b"nobody offers a service 'windw'"
+
+
+async def test_a_client_calls_a_service_with_a_type(serve, connect, program):
+    port, node = await serve()
+    client = await connect(port, "client")
+    await client.subscribe("$error/+")
+    await client.subscribe("$answer/+")
+    async with program.serve("sum", lambda call: sum(call.value), type=list[int]):
+        await node.wait_for_service("sum", timeout=TIMEOUT)
+        client.publish("$call/sum/1", b"[1, 2]")
+        assert (await client.message())[:2] == ("$answer/1", b"3")
+        client.publish("$call/sum/2", b'["one"]')
+        assert (await client.message())[0] == "$error/2"
+
+
 async def test_the_node_of_a_broker_calls_its_clients_but_not_itself(serve, connect):
     port, node = await serve()
     device = await connect(port, "device")

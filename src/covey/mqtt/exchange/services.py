@@ -16,7 +16,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from covey import timers
 from covey.draining import drain
-from covey.errors import CallFailed, CoveyError, InvalidValue, ProviderGone, ServiceError, original_text
+from covey.errors import (
+    CallFailed,
+    CoveyError,
+    InvalidValue,
+    NoService,
+    ProviderGone,
+    ServiceError,
+    original_text,
+)
 from covey.logs import get_logger
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.values.codec import EncodingName, decode_value, encode_value
@@ -95,6 +103,11 @@ class ClientAnswer:
 
     async def aclose(self) -> None:
         """Do nothing: the call ends with the task that waits for it."""
+
+
+def for_client(error: Exception) -> Exception:
+    """Return an error as a client may see it. The broker's `NoService` may name a service that is not the client's."""
+    return NoService(error.service) if isinstance(error, NoService) else error
 
 
 class Services:
@@ -249,7 +262,7 @@ class Services:
             if isinstance(outcome, CallFailed) and outcome.code:
                 properties += encode_call_properties({"code": outcome.code})
             topics.insert(0, ERROR + label)
-            outcome = original_text(outcome)
+            outcome = original_text(for_client(outcome))
         payload = value_payload(outcome)
         for topic in topics or [ANSWER + label]:
             batch = Batch(topic, [payload], request.qos, properties=properties, sender=SERVICE)

@@ -30,7 +30,7 @@ from covey.mesh.values.json_values import to_payload, value_payload
 from covey.security.sodium import AeadKey
 
 from ..exchange.ingress import NO_TOPIC
-from ..exchange.services import CALL_TIMEOUT
+from ..exchange.services import CALL_TIMEOUT, for_client
 from ..protocol.content_types import decode_content
 from ..protocol.filters import explicit_prefix
 from ..protocol.packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TOO_LARGE, PacketRefused
@@ -159,7 +159,7 @@ class WebApi:
             except (PacketRefused, CoveyError) as error:
                 if request.writer.output_size and request.transport is not None:
                     request.transport.abort()  # A stream has begun, so no other response can follow.
-                response = web.Response(status=_status_of(error), text=f"{error}\n")
+                response = web.Response(status=_status_of(error), text=f"{for_client(error)}\n")
                 if isinstance(error, CallFailed) and error.code:
                     response.headers[_CODE_HEADER] = quote(error.code, errors="replace")
                 return response

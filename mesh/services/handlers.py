@@ -1,0 +1,99 @@
+"""Prepares an application's handler for `Node.serve`: checks its annotation, and gives it requests of one type."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+from covey.logs import get_logger
+
+from ..values.models import alternatives, origin_of
+from .call import Call, Handler
+from .runner import is_kind
+
+_log = get_logger(__name__)
+
+
+def with_request_type(handler: Any, kind: Any) -> Handler:
+    """Return a handler that converts each request to a type before it runs `handler`.
+
+    It is the same kind of function, so the type's validators run in the thread or event loop of the handler's own code.
+    """
+
+    def converted(call: Call) -> Call:
+        call.__dict__["_value"] = call.value_as(kind)
+        return call
+
+    def answer(call: Call) -> object:
+        return handler(converted(call))
+
+    async def answer_async(call: Call) -> object:
+        return await handler(converted(call))
+
+    def stream(call: Call) -> Iterator[object]:
+        yield from handler(converted(call))
+
+    async def stream_async(call: Call) -> AsyncIterator[object]:
+        async with aclosing(handler(converted(call))) as items:
+            async for item in items:
+                yield item
+
+    if is_kind(handler, inspect.iscoroutinefunction):
+        return answer_async
+    if is_kind(handler, inspect.isasyncgenfunction):
+        return stream_async
+    if is_kind(handler, inspect.isgeneratorfunction):
+        return stream
+    return answer
+
+
+def warn_if_takes_request(service: str, handler: Handler) -> None:
+    """Warn if a handler's annotation shows that it expects the request itself instead of a `Call`."""
+    try:
+        expected = alternatives(_parameter_type(handler))
+    except (
+        Exception
+    ):  # Evaluating an annotation may raise anything, and its names may exist only for type checkers.
+        return
+    if any(map(_may_be_call, expected)):
+        return
+    name = " | ".join(map(_name_of, expected))
+    _log.warning(
+        "the handler of service %r expects %s, but gets a covey.Call; "
+        "write `call: covey.Call[%s]`, read call.value, and pass type=%s to serve",
+        service, name, name, name,
+    )  # fmt: skip
+
+
+def _parameter_type(handler: Handler) -> Any:
+    """Return the annotation of the parameter that gets the call; `Any` if it has none that can be trusted."""
+    function: Any = handler
+    while isinstance(function, partial):
+        function = function.func
+    if not inspect.isroutine(function) and not hasattr(function, "__wrapped__"):
+        function = type(function).__call__
+    if hasattr(function, "__wrapped__"):
+        return Any  # A decorator copies the annotations, although it may convert the argument.
+    parameter = next(iter(inspect.signature(handler).parameters.values()))
+    if parameter.annotation is parameter.empty:
+        return Any
+    annotated = SimpleNamespace(__annotations__={"call": parameter.annotation})
+    return get_type_hints(annotated, function.__globals__)["call"]
+
+
+def _may_be_call(annotation: Any) -> bool:
+    cls = origin_of(annotation)
+    if cls is Any or not isinstance(cls, type):
+        return True
+    is_protocol = getattr(cls, "_is_protocol", False)
+    return is_protocol or cls in Call.__mro__ or Call in cls.__mro__
+
+
+def _name_of(annotation: Any) -> str:
+    if annotation is type(None):
+        return "None"
+    return annotation.__name__ if isinstance(annotation, type) else str(annotation)
