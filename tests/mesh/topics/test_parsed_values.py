@@ -5,6 +5,8 @@ from dataclasses import dataclass
 import pytest
 from pydantic import RootModel
 
+from covey import NotStored
+
 
 @dataclass
 class Pose:
@@ -33,5 +35,6 @@ async def test_a_deletion_is_not_read_as_empty_text(enter):
     async with node.subscribe("t", type=str | None, own=True) as subscription:
         await node.publish("t", "on", keep=True)
         assert (await subscription.next(timeout=60)).value == "on"
-        await node.clear("t")
+        with pytest.raises(NotStored):  # There is no keeper, but subscribers get the deletion.
+            await node.clear("t", timeout=1)
         assert (await subscription.next(timeout=60)).value is None
