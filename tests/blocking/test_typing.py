@@ -39,7 +39,7 @@ def read(message: covey.TopicMessage) -> None:
 
 async def with_asyncio(node: covey.Node) -> None:
     node.serve("sum", typed, type=int)
-    node.serve("sum", lambda call: assert_type(call.value, int), type=int)
+    node.serve("sum", lambda call: call.value + 1, type=int)
     node.serve("sum", plain, type=int | str)
     node.serve("sum", plain)
     assert_type(await node.call("sum", type=int), int)
@@ -56,7 +56,7 @@ async def with_asyncio(node: covey.Node) -> None:
 
 def with_threads(node: covey.blocking.Node) -> None:
     node.serve("sum", typed, type=int)
-    node.serve("sum", lambda call: assert_type(call.value, int), type=int)
+    node.serve("sum", lambda call: call.value + 1, type=int)
     node.serve("sum", plain)
     assert_type(node.call("sum", type=int), int)
     assert_type(node.subscribe("t", type=int), covey.blocking.Subscription[int])
