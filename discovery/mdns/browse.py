@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack
+from ipaddress import IPv6Address
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
@@ -286,7 +287,8 @@ class ServiceWatcher:
                 if info.server and not info.addresses:  # Avahi reports IPv4 addresses only over IPv4
                     await AddressResolverIPv4(info.server).async_request(zeroconf, _IPV4_TIMEOUT_MS)
                     info.load_from_cache(zeroconf)
-            self._update_service(name, _to_service(info, name, self._full_type))
+            indexes = {row.index for row in self._zone.zeroconf.rows}
+            self._update_service(name, _to_service(info, name, self._full_type, indexes))
             if rechecks:
                 await asyncio.sleep(rechecks.pop(0))
             elif name not in self._changed_again:
@@ -303,7 +305,7 @@ class ServiceWatcher:
         self._on_event(ServiceEvent(kind, service))
 
 
-def _to_service(info: AsyncServiceInfo, name: str, full: str) -> Service | None:
+def _to_service(info: AsyncServiceInfo, name: str, full: str, indexes: Collection[int]) -> Service | None:
     """Convert zeroconf's description; return None if it has no port, or values that DNS-SD does not permit."""
     if info.port is None:
         return None
@@ -316,14 +318,24 @@ def _to_service(info: AsyncServiceInfo, name: str, full: str) -> Service | None:
             type=short_type(full),
             port=info.port,
             host=info.server or "",
-            addresses=tuple(map(_with_zone_name, info.parsed_scoped_addresses())),
+            addresses=tuple(_usable(info.parsed_scoped_addresses(), indexes)),
             properties=properties,
         )
     except OptionError:
         return None
 
 
-def _with_zone_name(address: str) -> str:
-    """Return `fe80::1%eth0` for `fe80::1%2`, as in all other backends."""
-    host, _, zone = address.partition("%")
-    return f"{host}%{zone_of(int(zone))}" if zone.isdecimal() else address
+def _usable(addresses: Iterable[str], indexes: Collection[int]) -> Iterator[str]:
+    """Yield the addresses that a program can connect to, with `fe80::1%eth0` for `fe80::1%2`.
+
+    A link-local address has no zone if its record came over IPv4, and the cache keeps the zones of removed interfaces.
+
+    Args:
+        indexes: those of the interfaces that exist.
+    """
+    for address in addresses:
+        host, _, zone = address.partition("%")
+        if ":" not in host or not IPv6Address(host).is_link_local:
+            yield host
+        elif zone.isdecimal() and int(zone) in indexes:
+            yield f"{host}%{zone_of(int(zone))}"

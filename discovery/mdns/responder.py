@@ -74,12 +74,18 @@ class LinkResponder(Zeroconf):
                 super().async_send(message, addr, port, v6_flow_scope, sender)
 
     def _reachable_beside(self, own: str, *, is_unicast: bool) -> set[bytes]:
-        """Return the packed addresses of the interface that has an address of this host."""
+        """Return the packed addresses to give to those who are reached from an address of this host."""
         host, _, zone = own.partition("%")
         rows = [row for row in self.rows if row.address == host and zone in ("", row.name, str(row.index))]
         indexes = {row.index for row in rows}
         is_local = is_unicast and any(row.has(Flag.LOOPBACK) for row in rows)
-        return {row.packed for row in self.rows if row.address and (is_local or row.index in indexes)}
+        if is_local:
+            return {row.packed for row in self.rows if row.address}
+        if is_unicast and indexes.isdisjoint(row.index for row in self._used):
+            # The service has no address on this link. A container or a VPN's client reaches the others by routing.
+            routable = (row for row in self.rows if not row.is_link_local and not row.has(Flag.LOOPBACK))
+            return {row.packed for row in routable if row.address}
+        return {row.packed for row in self.rows if row.address and row.index in indexes}
 
 
 def _host_of(address: tuple[Any, ...]) -> str:

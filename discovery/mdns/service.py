@@ -42,7 +42,7 @@ class Service(Value):
     host: str = ""
     """Host name with its domain, such as `box.local.`; empty to generate one."""
     addresses: tuple[str, ...] = ()
-    """Numeric IPv4 and IPv6 addresses; link-local ones with their zone if it is known."""
+    """Numeric IPv4 and IPv6 addresses; `browse` reports a link-local IPv6 one only with its zone."""
     properties: Mapping[str, bytes] = field(default_factory=dict)
 
     def __post_init__(self) -> None:

@@ -277,6 +277,4 @@ def _nearest(addresses: Sequence[str], interfaces: Sequence[Interface]) -> list[
     networks = [interface for interface in interfaces if interface.family == 4]
     ipv4 = [address for address in addresses if ":" not in address]
     on_link = [address for address in ipv4 if any(network.reaches(address) for network in networks)]
-    # A link-local address is unusable without its zone.
-    usable = [address for address in addresses if not address.lower().startswith("fe80:") or "%" in address]
-    return (on_link or usable)[:_MAX_SIGHTINGS]
+    return (on_link or list(addresses))[:_MAX_SIGHTINGS]

@@ -7,15 +7,18 @@ import json
 import signal
 import socket
 import sys
+from ipaddress import ip_address
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from zeroconf import DNSIncoming, DNSOutgoing, DNSQuestion
+from zeroconf import DNSAddress, DNSIncoming, DNSOutgoing, DNSQuestion, ServiceInfo
 
+import covey
 from tests.conftest import LanFactory
 from tests.lan import Host, Program
 from tests.lan.avahi import avahi_browse, start_avahi
+from tests.waiting import until
 
 pytestmark = pytest.mark.lan
 
@@ -182,6 +185,57 @@ async def test_each_link_hears_only_its_own_addresses(lan: LanFactory) -> None:
         for target in ("224.0.0.251", own):
             await asyncio.sleep(1.1)  # zeroconf ignores a query that it has seen within a second.
             assert await asyncio.to_thread(legacy_query, client, source, target) == {own}
+
+
+async def test_a_container_gets_the_lan_address_of_its_host(lan: LanFactory) -> None:
+    server, container = lan(2).hosts
+    server.shell("for name in all default; do echo 1 > /proc/sys/net/ipv6/conf/$name/disable_ipv6; done")
+    server.add_interface("docker0", "172.17.0.1/16", network="br1")
+    container.remove_interface("eth0")
+    container.add_interface("eth1", "172.17.0.2/16", network="br1")
+    container.shell("ip route replace default via 172.17.0.1")
+    await (await server.start([sys.executable, "-c", ADVERTISE])).readline()
+    with server.socket(socket.AF_INET, socket.SOCK_DGRAM) as other_responder:
+        group = socket.inet_aton("224.0.0.251") + socket.inet_aton("172.17.0.1")
+        other_responder.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, group)
+        for target in ("224.0.0.251", "172.17.0.1"):
+            await asyncio.sleep(1.1)  # zeroconf ignores a query that it has seen within a second.
+            assert await asyncio.to_thread(legacy_query, container, "172.17.0.2", target) == {server.address}
+
+
+def announce_printer(host: Host, family: socket.AddressFamily, port: int) -> None:
+    """Announce a service with a link-local address of each family, over one family."""
+    kind = "_ipp._tcp.local."
+    info = ServiceInfo(kind, f"Printer.{kind}", port, server="printer.local.")
+    answer = DNSOutgoing(0x8400)
+    for record in (info.dns_pointer(), info.dns_service(), info.dns_text()):
+        answer.add_answer_at_time(record, 0)
+    for record_type, address in ((1, "169.254.0.7"), (28, "fe80::7"), (28, "fd00::7")):
+        answer.add_answer_at_time(DNSAddress(info.server, record_type, 1, 120, ip_address(address).packed), 0)
+    with host.inside(), socket.socket(family, socket.SOCK_DGRAM) as udp:
+        udp.bind(("", 5353))
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+        udp.sendto(answer.packets()[0], ("224.0.0.251" if family == socket.AF_INET else "ff02::fb", 5353))
+
+
+async def test_a_link_local_address_is_reported_only_while_it_has_a_zone(lan: LanFactory) -> None:
+    first, printer = lan(2).hosts
+    without_zone = {"169.254.0.7", "fd00::7"}
+
+    def is_listed(family: socket.AddressFamily, port: int) -> bool:
+        announce_printer(printer, family, port)
+        return any(service.port == port for service in browser.services)
+
+    with first.inside():
+        async with covey.browse("_ipp._tcp") as browser:
+            await until(lambda: is_listed(socket.AF_INET, 631))
+            assert set(browser.services[0].addresses) == without_zone
+
+            await until(lambda: is_listed(socket.AF_INET6, 632))
+            assert set(browser.services[0].addresses) == without_zone | {"fe80::7%eth0"}
+
+            first.replug()
+            await until(lambda: set(browser.services[0].addresses) == without_zone)
 
 
 @pytest.mark.parametrize("pause", [0, 1], ids=["at once", "after a pause"])
