@@ -32,6 +32,8 @@ _STALL_PERIOD = 120.0
 """This many stalls within this many seconds are no accident."""
 _WARNING_INTERVAL = 3600.0
 _MAX_ENTRIES = 1024
+_RUN_DOCTORS = "run `covey doctor --answer` there and `covey doctor %s` here"
+"""Without an answering doctor, the MTU of a path through a router cannot be measured."""
 
 
 class StallMonitor:
@@ -69,7 +71,7 @@ class StallMonitor:
             return None
         self._warn(
             "full packets to %s are lost while small ones pass, so connections stall there; "
-            "set the same MTU on both machines and the switches between them (`covey doctor %s` measures it)",
+            "set the same MTU on both machines and the switches between them; to measure it, " + _RUN_DOCTORS,
             endpoint,
         )
         return OSError(errno.EMSGSIZE, "full packets are lost; check the MTU")
@@ -81,7 +83,7 @@ class StallMonitor:
         if is_frequent and record.path.failure is None:
             self._warn(
                 "the connections to %s keep stalling, although its node is alive; "
-                "check the link's load, packet loss and MTU with `covey doctor %s`",
+                "to check the link's load, packet loss and MTU, " + _RUN_DOCTORS,
                 record.endpoint,
             )
 

@@ -513,7 +513,9 @@ async def test_a_live_peer_whose_connections_stall_causes_one_warning(world, cap
     with world.drop(is_lost):
         await send(b"%*d" % (SIZE, 7))
         await asyncio.sleep(60)
-    assert caplog.text.count(words) == 1
+    (warning,) = (message for message in caplog.messages if words in message)
+    host = warning.partition(" to ")[2].split()[0]
+    assert f"`covey doctor --answer` there and `covey doctor {host}` here" in warning
 
 
 async def one_way_traffic(mesh, kind):
