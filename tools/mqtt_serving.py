@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mqtt.server import MqttServer
     from covey.mqtt.sessions.access import Access
+    from covey.mqtt.tls import AddressCheck
     from covey.security.trust.permissions import Permissions
     from covey.tools.options import MeshOptions
 
@@ -48,6 +49,13 @@ class Tls(NamedTuple):
     """Tells the user which certificate clients must trust."""
     is_optional: bool = False
     """Whether to continue without TLS if its port is in use."""
+    address_check: AddressCheck | None = None
+    """None for a certificate that the user gave, whose clients may well connect by name."""
+
+    def check_new_addresses(self, server: MqttServer) -> None:
+        """Warn about new addresses that a generated certificate lacks, until the broker stops."""
+        if self.address_check is not None:
+            server.run(self.address_check.run(), "check of the broker's certificate")
 
 
 def load_tls(
@@ -63,11 +71,13 @@ def load_tls(
     Raises:
         KeyFileError: a file cannot be used. If TLS `is_optional`, this is a warning and the result is None.
     """
-    from covey.mqtt.tls import fingerprint, server_context
+    from covey.mqtt.tls import AddressCheck, fingerprint, server_context
 
+    address_check = None
     try:
         if certificate is None:
             certificate, key = _own_certificate(options.mesh, host_names)
+            address_check = AddressCheck(certificate, options.interfaces)
         context = server_context(certificate, key)
     except KeyFileError as error:
         if not is_optional:
@@ -75,7 +85,7 @@ def load_tls(
         _log.warning(_WITHOUT_TLS, error)
         return None
     description = f"the certificate is {certificate}, with SHA-256 fingerprint {fingerprint(certificate)}"
-    return Tls(context, description, is_optional)
+    return Tls(context, description, is_optional, address_check)
 
 
 def _own_certificate(mesh: str, host_names: Sequence[str]) -> tuple[str, str]:
@@ -173,6 +183,7 @@ async def mqtt_ports(
         if announce:
             server.run(_announce(options, port), "mDNS announcement of the MQTT broker")
         if tls is not None:
+            tls.check_new_addresses(server)
             listen = opening(partial(server.start_server, encryption=tls.context))
             try:
                 tls_port = await stack.enter_async_context(listening(listen, options.interfaces, tls_port))

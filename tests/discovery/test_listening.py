@@ -110,6 +110,20 @@ async def test_an_address_is_not_served_while_another_interface_has_it(lan, list
         host.shell("ip addr del 10.88.0.1/24 dev eth0; ip addr add 10.88.0.1/24 dev eth1")
 
 
+@pytest.mark.parametrize("command", ["mqtt", "mqtt --interface eth0", "agent --api --http *:8883"])
+async def test_a_broker_warns_once_about_each_new_address_that_its_certificate_lacks(lan, tmp_path, command):
+    (host,) = lan(1).hosts
+    host.shell("ip -4 addr flush dev eth0")
+    secret = str(tmp_path / "secret")
+    await host.run(covey_command("secret", "new", secret))
+    broker = await host.start(covey_command(*command.split(), "--secret-file", secret))
+    await until(lambda: "8883" in {port for _, port in listeners_of(host)})
+    for address in ("10.77.0.1", "10.88.0.1"):
+        host.shell(f"ip addr add {address}/24 dev eth0")
+        await until(lambda address=address: f"is not valid for {address}; delete it" in broker.errors())
+    assert broker.errors().count("is not valid for") == 2
+
+
 async def test_a_port_from_a_range_is_free_at_the_addresses_of_the_interface(lan):
     (host,) = lan(1).hosts
     with host.inside(), socket.create_server((host.address, 26701)):

@@ -293,6 +293,8 @@ async def _start_broker(
     if servers.mqtt:
         ports = mqtt_ports(server, options, port=PORT, tls_port=TLS_PORT, tls=tls, plain=servers.plain)
         write_notice(await stack.enter_async_context(ports))
+    elif tls is not None:
+        tls.check_new_addresses(server)
     if servers.api and page is not None:
         from covey.mqtt.http.api import WebApi
 

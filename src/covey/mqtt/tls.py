@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import socket
@@ -25,7 +26,9 @@ from covey.errors import KeyFileError
 from covey.logs import get_logger
 from covey.security.key_file import write_key_file
 from covey.system.entries import make_folders
+from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import interface_addresses
+from covey.unexpected import contained
 
 CERTIFICATE_FILE = "mqtt-certificate.pem"
 _log = get_logger(__name__)
@@ -105,15 +108,49 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
         # The certificate comes last, because its existence marks the pair as complete.
         write_key_file(key, private, secret=True, overwrite=True)
         write_key_file(certificate, public, secret=False, overwrite=True)
+    _warn_if_unsuitable(certificate, _read_certificate(certificate), [*host_names, *_addresses_for_clients()])
+    return certificate, key
+
+
+class AddressCheck:
+    """Repeats the check of `own_certificate` for addresses that the machine gets later, as from DHCP.
+
+    Args:
+        path: the certificate's file. It is read only once, because the warning tells the user to delete it.
+        pins: the interfaces on which the server listens; empty for all.
+    """
+
+    def __init__(self, path: str, pins: Sequence[str]) -> None:
+        self._path = path
+        self._pins = pins
+        self._checked = set(_addresses_for_clients())
+        self._certificate = _read_certificate(path)
+
+    async def run(self) -> None:
+        """Warn once about each new address that the certificate lacks, until cancelled."""
+        changed = asyncio.Event()
+        changed.set()
+        async with InterfaceWatch(changed.set):
+            while await changed.wait():
+                changed.clear()
+                with contained("the addresses of the certificate"):
+                    if new := set(_addresses_for_clients(self._pins)) - self._checked:
+                        self._checked |= new
+                        _warn_if_unsuitable(self._path, self._certificate, sorted(new))
+
+
+def _addresses_for_clients(pins: Sequence[str] = ()) -> list[str]:
     # IPv6 addresses change daily, and clients hardly ever use them to connect.
-    addresses = [address for address in routable_addresses()[0] if ":" not in address]
-    if flaw := _certificate_problem(_read_certificate(certificate), [*host_names, *addresses]):
+    return [address for address in routable_addresses(pins)[0] if ":" not in address]
+
+
+def _warn_if_unsuitable(path: str, certificate: x509.Certificate, hosts: Sequence[str]) -> None:
+    if flaw := _certificate_problem(certificate, hosts):
         _log.warning(
-            "the certificate %s %s; delete it to get a new one, and give that to the clients",
-            certificate,
+            "the certificate %s %s; delete it and restart to get a new one, and give that to the clients",
+            path,
             flaw,
         )
-    return certificate, key
 
 
 def fingerprint(certificate: str) -> str:
