@@ -34,7 +34,7 @@ _EXTERNAL_PACKAGES = {*sys.stdlib_module_names, "msgspec", "numpy", "UUID"}
 
 # Signatures show these type variables, aliases and interfaces by name; the docstrings say what they accept.
 _UNDOCUMENTED_TYPES = """
-    T J R Arguments Payload MediumName TrustChoice Handler Options NodeOptions PassphraseSource
+    T T_co V J R Arguments Payload MediumName TrustChoice Handler Options NodeOptions PassphraseSource
     Authenticator Medium Security EventStream ChangeStream Pin MemberDocuments Patterns KeyDelivery PortsOption
 """
 nitpick_ignore_regex = [("py:.*", rf"(.*\.)?{name}") for name in _UNDOCUMENTED_TYPES.split()]
