@@ -21,7 +21,12 @@ from tests.marks import not_on_windows
 ROOT = Path(__file__).parents[1]
 PAGES = {
     page.relative_to(ROOT): page.read_text(encoding="utf-8")
-    for page in [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.md")]
+    for page in [
+        *ROOT.glob("*.md"),
+        *ROOT.glob("docs/**/*.md"),
+        *ROOT.glob("examples/*.md"),
+        ROOT / "benchmarks/README.md",
+    ]
 }
 _LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
 _CODE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
