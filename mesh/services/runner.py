@@ -36,6 +36,7 @@ from covey.system.clock import boot_time
 from covey.system.loops import application_loop
 from covey.system.threads import ThreadCache
 
+from ..topics.callback import is_awaitable
 from ..values.codec import encode_early
 from ..values.deferred import Encoded
 from .call import Call, CallState, InvalidRequest
@@ -395,7 +396,7 @@ class Runner:
             self._end(execution, _EXPIRED)
             return
         try:
-            if type(answer) is types.CoroutineType or inspect.isawaitable(answer):
+            if type(answer) is types.CoroutineType or is_awaitable(answer):
                 if self._application is not None:
                     work = _answer_in_other_loop(answer, execution, is_lazy=self._is_lazy)
                     answer = self._application.run(work)

@@ -84,7 +84,7 @@ class CallbackRunner:
 
 def is_awaitable(result: object) -> TypeGuard[Awaitable[Any]]:
     """Like `inspect.isawaitable`, but false for a subscription, whose `__await__` only explains the mistake."""
-    return inspect.isawaitable(result) and not hasattr(result, "on_message")
+    return inspect.isawaitable(result) and not hasattr(type(result), "next_many")
 
 
 async def dispatch(subscription: Source, function: Callable[[TopicMessage[Any]], object]) -> None:
