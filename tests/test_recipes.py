@@ -101,7 +101,7 @@ async def test_fastapi_workers_share_the_newest_configuration(start, node, port)
         while list(configs.values()) != [{"version": 8}] * 2:
             answers = await asyncio.gather(*(request("GET", port, "/config") for _ in range(4)))
             configs |= {answer["worker"]: answer["config"] for _, answer in answers}
-    assert (await node.get("lab/config", timeout=60))[-1].value == {"version": 8}
+    assert (await node.current("lab/config", timeout=60)).value == {"version": 8}
     server.send_signal(signal.SIGTERM)
     await server.wait()
     assert "Traceback" not in server.errors()

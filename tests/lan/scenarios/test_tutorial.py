@@ -56,6 +56,10 @@ async def test_the_tutorial_works_as_written(lan, tmp_path):
     assert await get.readline() == "greenhouse/status online"
     call = await start("covey call", options=["--wait", "60"])
     assert await call.readline() == '{"open":false}'
+    remaining.insert(0, ("office", "covey call window ajar"))
+    invalid = await (await start("covey call", options=["--wait", "60"])).finish()
+    assert invalid.status != 0
+    assert "expected 'open' or 'close'" in invalid.errors
     thermostat = await start("python thermostat.py")
     for line in ("the greenhouse is online", "the window is open", "the window is closed"):
         await thermostat.read_until(line)
