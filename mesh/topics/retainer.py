@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from covey import timeouts, timers
 from covey.errors import NotStored, StateError
+from covey.logs import get_logger
 from covey.unexpected import contained
 
 from ..headers import HEADER_MQTT
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from .host import AccessPolicy, TopicHost
     from .manager import Topics
 
+_log = get_logger(__name__)
 Peers = Callable[[], Iterable[Peer]]
 _MAX_INQUIRIES = 50
 """The changes about which a node asks at the same time. This leaves holders room for the questions of other nodes."""
@@ -53,6 +55,7 @@ class Retainer:
         self._handover: asyncio.Task[None] | None = None
         self._deletions: dict[str, int] = {}
         """By topic, the timestamps of the deletions that are still to be confirmed in the background."""
+        self._skipped_deletions = 0
         self._deleting: asyncio.Task[None] | None = None
 
     async def retain(
@@ -127,6 +130,7 @@ class Retainer:
         """Have the deletion that this node keeps on a topic stored as by `clear`, in the background, and release it."""
         confirmations = self._topics.confirmations
         if confirmations.is_closed or len(self._deletions) >= _MAX_PENDING_DELETIONS:
+            self._skipped_deletions += 1
             self._topics.release(topic)
             return
         self._deletions[topic] = self._topics.publication.kept_at(topic)
@@ -137,12 +141,25 @@ class Retainer:
         async def hand_over(topic: str, published: int) -> None:
             if self._is_kept(topic, published):
                 # A mesh without keepers and brokers has nothing to delete.
-                with contained("a deletion"), suppress(NotStored, StateError):
-                    await self._confirm_deletion(topic, peers, self._deadline(_RETRY_PAUSE, peers))
+                with contained("a deletion"), suppress(NotStored):
+                    try:
+                        await self._confirm_deletion(topic, peers, self._deadline(_RETRY_PAUSE, peers))
+                    except StateError:  # The node has begun to leave.
+                        self._skipped_deletions += 1
             self._release(topic, published)
 
-        while topics := list(islice(self._deletions, _MAX_INQUIRIES)):
-            await asyncio.gather(*[hand_over(topic, self._deletions.pop(topic)) for topic in topics])
+        try:
+            while topics := list(islice(self._deletions, _MAX_INQUIRIES)):
+                await asyncio.gather(*[hand_over(topic, self._deletions.pop(topic)) for topic in topics])
+        finally:
+            skipped = self._skipped_deletions + len(self._deletions)
+            self._skipped_deletions = 0
+            if skipped:
+                _log.warning(
+                    "%d deletions were not passed on to this mesh's brokers, so their values may return; "
+                    "delete them again",
+                    skipped,
+                )
 
     async def _confirm_deletion(self, topic: str, peers: Peers, deadline: Callable[[], float]) -> list[str]:
         def candidates() -> Iterable[Peer]:

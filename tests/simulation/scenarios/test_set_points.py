@@ -6,6 +6,8 @@ import random
 import pytest
 
 from covey.errors import NotStored
+from covey.mesh.internal import hand_over_deletion
+from covey.mesh.topics.properties import DELETED
 from covey.mesh.topics.subscribing.retained import RetainedCopies
 from covey.mesh.topics.subscribing.traffic import overview
 from tests.mesh.key_helpers import CertificateAuthority
@@ -332,3 +334,19 @@ async def test_a_change_without_time_asks_for_a_longer_timeout(world, tmp_path, 
         panel.node.clear(TOPIC, timeout=timeout),
     ):
         assert "allow a longer" in str(await panel.run(outcome(change)))
+
+
+@simulated
+async def test_a_node_warns_if_it_leaves_before_it_has_handed_over_its_deletions(world, tmp_path, caplog):
+    async def delete_many():
+        for topic in map(str, range(300)):
+            await bridge.node.publish(topic, b"", keep=True, properties={DELETED: "1"})
+            hand_over_deletion(bridge.node, topic)
+
+    house = House(world, tmp_path)
+    bridge, suspended = await house.node("bridge"), await house.node("suspended")
+    await asyncio.sleep(3)
+    suspended.stop()
+    await bridge.run(delete_many())
+    await bridge.exit()
+    assert "deletions were not passed on" in caplog.text
