@@ -195,10 +195,13 @@ def _load_secret(path: str | None, mesh: str, store: Store) -> Secret:
                 f"the mesh {mesh!r} has an authority; invite on the machine that has its folder, with --authority DIR"
             )
         others = membership_advice(mesh, for_python=False)
-        if others:  # `--new` would create a second mesh.
-            raise click.UsageError(f"this account has no secret for the mesh {mesh!r}; {others}")
+        problem = f"this account has no secret for the mesh {mesh!r}" + (f"; {others}" if others else "")
+        if (
+            others and mesh == DEFAULT_MESH
+        ):  # --mesh was probably forgotten, and --new would create a second mesh.
+            raise click.UsageError(problem)
         raise click.UsageError(
-            f"this account has no secret for the mesh {mesh!r}. For a new mesh: "
+            f"{problem}. For a new mesh: "
             f"covey invite --new{mesh_argument(mesh)}; for an existing one: --secret-file FILE, or --authority DIR"
         )
     return Secret.load(path or secret_path(mesh))
