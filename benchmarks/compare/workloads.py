@@ -469,9 +469,11 @@ class Subscribers:
             reader.run(self._view(subscription))
 
     async def _record(self, subscription: covey.Subscription) -> None:
+        seen = set()  # After an outage, kept values are delivered again.
         async for message in subscription:
             number = number_of(message.value)
-            if number in self._publisher.measured:
+            if number in self._publisher.measured and number not in seen:
+                seen.add(number)
                 self._last_arrival = self._world.now
                 self._delays.append(self._world.now - self._publisher.sent_at[number])
                 if len(self._delays) == self.expected:
