@@ -281,19 +281,19 @@ class Caller:
             reason = f"only this node offers the service {service!r}, and {NOT_ITSELF}"
             return NoService(service, reason=reason)
         error = NoService(service, "" if peer is None else peer.name)
-        if similar := self._similar_service(service, peer):
-            error.args = (f"{original_text(error)}; did you mean {similar!r}?",)
+        error.args = (original_text(error) + self.suggestion(service, peer),)
         return error
 
-    def _similar_service(self, service: str, peer: Peer | None) -> str:
-        """Return the most similar service that this node could call instead; empty if there is none."""
+    def suggestion(self, service: str, peer: Peer | None = None) -> str:
+        """Return the end of a message that names a similar service that this node may call; empty if there is none."""
 
         def is_callable(name: str) -> bool:
             is_offered = any(self.candidates(name)) if peer is None else self.provider(peer.uuid, name)
             return bool(is_offered) and self._may_call(name) and not name.startswith(_INTERNAL_PREFIXES)
 
         others = [name for name in self.providers.services() if name != service and is_callable(name)]
-        return closest(service, others, _MIN_SIMILARITY)
+        similar = closest(service, others, _MIN_SIMILARITY)
+        return f"; did you mean {similar!r}?" if similar else ""
 
     def candidates(self, service: str) -> Iterator[Peer]:
         """Yield the peers that offer a service and are permitted to."""

@@ -107,6 +107,7 @@ class WorkerPool:
         self._warn_at = inf
         if self._service in self._provider.names:
             text = "only this node offers the service %r, and does not call itself; its jobs wait for another"
+            _log.warning(text, self._service)
         else:
-            text = "no node offers the service %r; its jobs are waiting for one"
-        _log.warning(text, self._service)
+            text = "no node offers the service %r; its jobs are waiting for one%s"
+            _log.warning(text, self._service, self._caller.suggestion(self._service))

@@ -296,6 +296,18 @@ async def test_losing_the_last_worker_is_logged(enter, monkeypatch, caplog):
     assert await working == []
 
 
+async def test_the_warning_for_a_mistyped_service_names_a_similar_one(enter, monkeypatch, caplog):
+    monkeypatch.setattr(worker_pool, "_WARN_AFTER", 0.01)
+    boss, worker = await enter("boss", settle=0.05), await enter("worker")
+    async with worker.serve("window", print):
+        await boss.wait_for_service("window", timeout=60)
+        async with boss.map("windw", [1]) as jobs:
+            working = asyncio.create_task(results(jobs))
+            await until(lambda: "no node offers the service 'windw'" in caplog.text)
+    assert "did you mean 'window'?" in caplog.text
+    assert await working == []
+
+
 async def test_only_a_long_run_of_short_calls_lets_jobs_queue_at_a_worker(enter, monkeypatch):
     monkeypatch.setattr(runner, "_SHORT_CALL_TIME", 60)
     boss, worker = await enter("boss"), await enter("worker")
