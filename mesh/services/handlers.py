@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 from covey.logs import get_logger
 
-from ..values.models import alternatives, origin_of
+from ..values.models import alternatives, is_record, origin_of
 from .call import Call, Handler
 from .runner import is_kind
 
@@ -51,22 +51,27 @@ def with_request_type(handler: Any, kind: Any) -> Handler:
     return answer
 
 
-def warn_if_takes_request(service: str, handler: Handler) -> None:
-    """Warn if a handler's annotation shows that it expects the request itself instead of a `Call`."""
+def check_annotation(service: str, handler: Handler, *, has_type: bool) -> None:
+    """Warn if a handler expects the request itself, or a `Call` of a model that only `type=` can provide."""
     try:
         expected = alternatives(_parameter_type(handler))
-    except (
-        Exception
-    ):  # Evaluating an annotation may raise anything, and its names may exist only for type checkers.
-        return
-    if any(map(_may_be_call, expected)):
-        return
-    name = " | ".join(map(_name_of, expected))
-    _log.warning(
-        "the handler of service %r expects %s, but gets a covey.Call; "
-        "write `call: covey.Call[%s]`, read call.value, and pass type=%s to serve",
-        service, name, name, name,
-    )  # fmt: skip
+        requests = [request for call in expected for request in _request_types(call)]
+    except Exception:
+        return  # Evaluating an annotation may raise anything, and its names may exist only for type checkers.
+    if not any(map(_may_be_call, expected)):
+        name = _name_of_union(expected)
+        _log.warning(
+            "the handler of service %r expects %s, but gets a covey.Call; "
+            "write `call: covey.Call[%s]`, read call.value, and pass type=%s to serve",
+            service, name, name, name,
+        )  # fmt: skip
+    elif not has_type and any(map(is_record, requests)):
+        name = _name_of_union(requests)
+        _log.warning(
+            "the handler of service %r expects a covey.Call[%s], but its requests are not converted; "
+            "pass type=%s to serve",
+            service, name, name,
+        )  # fmt: skip
 
 
 def _parameter_type(handler: Handler) -> Any:
@@ -91,6 +96,15 @@ def _may_be_call(annotation: Any) -> bool:
         return True
     is_protocol = getattr(cls, "_is_protocol", False)
     return is_protocol or cls in Call.__mro__ or Call in cls.__mro__
+
+
+def _request_types(annotation: Any) -> list[Any]:
+    """Return `A` and `B` for `Call[A | B]`, and nothing for an annotation of another form."""
+    return alternatives(get_args(annotation)[0]) if get_origin(annotation) is Call else []
+
+
+def _name_of_union(members: list[Any]) -> str:
+    return " | ".join(map(_name_of, members))
 
 
 def _name_of(annotation: Any) -> str:

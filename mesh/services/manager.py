@@ -64,14 +64,14 @@ class Services:
         self, name: str, handler: Handler, limit: int, *, thread: bool, drain: float, kind: Any
     ) -> Serving:
         """Implement `Node.serve`."""
-        from .handlers import warn_if_takes_request, with_request_type
+        from .handlers import check_annotation, with_request_type
 
         if not callable(handler):
             raise TypeError(f"handler must be a function that takes a Call, not {type(handler).__name__}")
         if limit < 1:
             raise OptionError("limit", f"must be at least 1; got {limit}")
         check_type(kind)
-        warn_if_takes_request(name, handler)
+        check_annotation(name, handler, has_type=kind is not Any)
         if kind is not Any:
             handler = with_request_type(handler, kind)
         return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)

@@ -83,9 +83,8 @@ def _names_pydantic(kind: Any, aliases: tuple[Any, ...] = ()) -> bool:
         aliases: the aliases and dataclasses that enclose it, which may refer to themselves.
     """
     origin = origin_of(kind)
-    with suppress(
-        NameError
-    ):  # Annotations are evaluated only now. `check_decodable` reports an undefined name.
+    # Annotations are evaluated only now. `check_decodable` reports an undefined name.
+    with suppress(NameError):
         parts = () if origin in aliases else _hidden_parts(origin)
         if any(_names_pydantic(part, (*aliases, origin)) for part in parts):
             return True

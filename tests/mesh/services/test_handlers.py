@@ -5,17 +5,14 @@ from __future__ import annotations
 import functools
 import threading
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Protocol, TypedDict, TypeVar
+from typing import Annotated, Any, Protocol, TypedDict, TypeVar
 
 import pytest
 
 import covey
 import covey.blocking
 from covey import Call, ServiceError
-from covey.mesh.services.handlers import warn_if_takes_request
-
-if TYPE_CHECKING:
-    pass
+from covey.mesh.services.handlers import check_annotation
 
 T = TypeVar("T")
 
@@ -170,5 +167,20 @@ async def test_a_handler_that_expects_the_request_causes_a_warning(enter, caplog
     ],
 )
 def test_other_handlers_cause_no_warning(caplog, handler):
-    warn_if_takes_request("plan", handler)
+    check_annotation("plan", handler, has_type=True)
     assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    ("annotation", "options", "advice"),
+    [
+        (Call[Plan], {}, ["pass type=Plan to serve"]),
+        ("covey.Call[Plan | None]", {}, ["pass type=Plan | None to serve"]),
+        (Call[Plan], {"type": Plan}, []),
+        *[(annotation, {}, []) for annotation in (Call, Call[Any], Call[bytes], Call[Fields])],
+    ],
+)
+async def test_a_call_of_a_model_needs_its_type(enter, caplog, annotation, options, advice):
+    node = await enter("a")
+    async with node.serve("plan", annotated(annotation), **options):
+        assert [text.partition("; ")[2] for text in caplog.messages if "covey.Call" in text] == advice
