@@ -10,13 +10,17 @@ from ipaddress import IPv6Address
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+from msgspec.structs import replace
+
 from covey.errors import OptionError, StateError
 from covey.marks import asynchronous
 from covey.system.interfaces import zone_of
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
-from covey.unexpected import note
+from covey.unexpected import note, stop_task
 
 from ..interfaces import as_pins, check_pins
+from .constants import CLASS_IN, TYPE_PTR
+from .refresh import Refresher
 from .service import Service, ServiceEvent, ServiceEventKind, browsed_type, short_name, short_type
 from .zone import Zone
 
@@ -24,9 +28,6 @@ if TYPE_CHECKING:
     from zeroconf import ServiceStateChange, Zeroconf
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo
 
-_TYPE_PTR = 12
-_CLASS_IN = 1
-"""From RFC 1035, section 3.2."""
 _MAX_EVENTS = 4096
 """Maximum number of queued events. If they are not consumed, the oldest are dropped, but `services` stays correct."""
 _MAX_SERVICES = 4096
@@ -43,6 +44,11 @@ _RECHECK_DELAYS = 1.1, 2.5
 """Seconds after a change at which an instance is resolved again: its old addresses stay valid for a second after each
 announcement of the new ones (RFC 6762, section 10.2).
 """
+_STARTUP_TIME = 14.0
+"""Seconds after which zeroconf has sent the last of its four queries."""
+_FIRST_QUERY_INTERVAL = 16.0
+_MAX_QUERY_INTERVAL = 3600.0
+"""Seconds between the further queries, which double from the first to the maximum (RFC 6762, section 5.2)."""
 
 
 @asynchronous
@@ -71,7 +77,7 @@ class Browser:
     def __init__(self, service_type: str, interfaces: str | Sequence[str] = ()) -> None:
         self._pins = as_pins(interfaces)
         self._zone = Zone(self._pins, on_interfaces_changed=self._query_again)
-        self._watcher = ServiceWatcher(self._zone, browsed_type(service_type), self._put)
+        self._watcher = _RefreshingWatcher(self._zone, browsed_type(service_type), self._put)
         self._events: deque[ServiceEvent] = deque(maxlen=_MAX_EVENTS)
         self._has_events = asyncio.Event()
         self._stack = AsyncExitStack()
@@ -165,9 +171,18 @@ class ServiceWatcher:
     Args:
         zone: must be entered before this object.
         types: the type to query, and the full type of the answers, as returned by `browsed_type`.
+        should_query: returns whether to go on querying, once the first queries are over.
     """
 
-    def __init__(self, zone: Zone, types: tuple[str, str], on_event: Callable[[ServiceEvent], None]) -> None:
+    def __init__(
+        self,
+        zone: Zone,
+        types: tuple[str, str],
+        on_event: Callable[[ServiceEvent], None],
+        should_query: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._should_query = should_query
+        self._querying: asyncio.Task[None] | None = None
         self._zone = zone
         self._query_type, self._full_type = types
         self._on_event = on_event
@@ -198,9 +213,10 @@ class ServiceWatcher:
 
     async def __aexit__(self, *_: object) -> None:
         self._is_open = False
-        if self._browser is not None:
-            await self._browser.async_cancel()
+        await self._stop_querying()
         tasks = list(self._resolving.values())
+        if self._querying is not None:
+            tasks.append(self._querying)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -213,11 +229,31 @@ class ServiceWatcher:
     async def _query(self) -> None:
         from zeroconf.asyncio import AsyncServiceBrowser
 
-        if self._browser is not None:
-            await self._browser.async_cancel()
+        await self._stop_querying()
         self._browser = AsyncServiceBrowser(
             self._zone.zeroconf, self._query_type, handlers=[self._handle_change]
         )
+        self._querying = asyncio.create_task(self._keep_querying(self._browser), name="mdns queries")
+
+    async def _stop_querying(self) -> None:
+        if self._querying is not None:
+            self._querying.cancel()
+        if self._browser is not None:
+            await self._browser.async_cancel()
+
+    async def _keep_querying(self, browser: AsyncServiceBrowser) -> None:
+        """Repeat the query, because the first ones are lost on a switch port that does not forward yet."""
+        from zeroconf import current_time_millis
+
+        await asyncio.sleep(_STARTUP_TIME)
+        interval = _FIRST_QUERY_INTERVAL
+        while True:
+            await asyncio.sleep(interval)
+            if self._should_query():
+                browser.query_scheduler.async_send_ready_queries(
+                    first_request=False, now_millis=current_time_millis(), ready_types={self._query_type}
+                )
+            interval = min(2 * interval, _MAX_QUERY_INTERVAL)
 
     def _watch_subtype(self) -> None:
         """Handle the records of a subtype without underscore, which zeroconf queries but does not report."""
@@ -239,7 +275,7 @@ class ServiceWatcher:
                     if not is_gone and watcher._browser is not None:
                         watcher._browser.query_scheduler.reschedule_ptr_first_refresh(record)
 
-        question = DNSQuestion(self._query_type, _TYPE_PTR, _CLASS_IN)
+        question = DNSQuestion(self._query_type, TYPE_PTR, CLASS_IN)
         self._zone.zeroconf.async_add_listener(Listener(), [question])
 
     def _handle_change(
@@ -249,10 +285,7 @@ class ServiceWatcher:
         from zeroconf import ServiceStateChange as Change
 
         if state_change is Change.Removed:
-            if (task := self._resolving.pop(name, None)) is not None:
-                task.cancel()
-            if (gone := self._known.pop(name, None)) is not None:
-                self._on_event(ServiceEvent(ServiceEventKind.LOST, gone))
+            self._remove(name)
         elif name in self._resolving:
             self._changed_again.add(name)
         elif len(self._resolving) < _MAX_SERVICES:
@@ -260,6 +293,16 @@ class ServiceWatcher:
             task = loop.create_task(self._resolve(zeroconf, name), name=f"resolve {name}")
             self._resolving[name] = task
             task.add_done_callback(lambda done: self._resolve_done(name, done))
+
+    def _remove(self, name: str) -> None:
+        """Handle an instance that has said goodbye, or whose pointer has expired."""
+        if (task := self._resolving.pop(name, None)) is not None:
+            task.cancel()
+        self._report_lost(name)
+
+    def _report_lost(self, name: str) -> None:
+        if (gone := self._known.pop(name, None)) is not None:
+            self._on_event(ServiceEvent(ServiceEventKind.LOST, gone))
 
     def _resolve_done(self, name: str, task: asyncio.Task[None]) -> None:
         if self._resolving.get(name) is task:
@@ -287,22 +330,73 @@ class ServiceWatcher:
                 if info.server and not info.addresses:  # Avahi reports IPv4 addresses only over IPv4
                     await AddressResolverIPv4(info.server).async_request(zeroconf, _IPV4_TIMEOUT_MS)
                     info.load_from_cache(zeroconf)
-            indexes = {row.index for row in self._zone.zeroconf.rows}
-            self._update_service(name, _to_service(info, name, self._full_type, indexes))
+            self._update_service(name, info)
             if rechecks:
                 await asyncio.sleep(rechecks.pop(0))
             elif name not in self._changed_again:
                 return
 
-    def _update_service(self, name: str, service: Service | None) -> None:
+    def _update_service(self, name: str, info: AsyncServiceInfo) -> None:
+        indexes = {row.index for row in self._zone.zeroconf.rows}
+        service = _to_service(info, name, self._full_type, indexes)
         known = self._known.get(name)
-        if service is None or service == known:
+        if service is None or _is_same(service, known):
             return
         if known is None and len(self._known) >= _MAX_SERVICES:
             return
         self._known[name] = service
         kind = ServiceEventKind.FOUND if known is None else ServiceEventKind.CHANGED
         self._on_event(ServiceEvent(kind, service))
+
+
+class _RefreshingWatcher(ServiceWatcher):
+    """Also keeps the ports and addresses current, and drops the services that no longer answer.
+
+    Nodes do without these queries, because they monitor their peers themselves.
+    """
+
+    def __init__(self, zone: Zone, types: tuple[str, str], on_event: Callable[[ServiceEvent], None]) -> None:
+        super().__init__(zone, types, on_event)
+        self._refresher = Refresher(zone, on_present=self._update_from_cache, on_silent=self._report_lost)
+        self._refreshing: asyncio.Task[None]
+
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        self._refreshing = asyncio.create_task(self._refresher.run(), name="mdns refresh")
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            await stop_task(self._refreshing)
+        finally:
+            await super().__aexit__()
+
+    async def query_again(self) -> None:
+        self._refresher.reconfirm()
+        await super().query_again()
+
+    def _remove(self, name: str) -> None:
+        self._refresher.forget(name)
+        super()._remove(name)
+
+    def _update_service(self, name: str, info: AsyncServiceInfo) -> None:
+        super()._update_service(name, info)
+        if name in self._known:
+            self._refresher.watch(name)
+
+    def _update_from_cache(self, name: str) -> None:
+        from zeroconf.asyncio import AsyncServiceInfo
+
+        info = AsyncServiceInfo(self._full_type, name)
+        if info.load_from_cache(self._zone.zeroconf):
+            self._update_service(name, info)
+
+
+def _is_same(service: Service, known: Service | None) -> bool:
+    """Return whether two services differ at most in the order of their addresses, which is that of the answers."""
+    if known is None or set(service.addresses) != set(known.addresses):
+        return False
+    return replace(service, addresses=known.addresses) == known
 
 
 def _to_service(info: AsyncServiceInfo, name: str, full: str, indexes: Collection[int]) -> Service | None:

@@ -5,14 +5,16 @@ Importing this module imports zeroconf, which is slow.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
-from zeroconf import DNSAddress, DNSOutgoing, DNSRecord, IPVersion, Zeroconf
+from zeroconf import DNSAddress, DNSOutgoing, DNSQuestion, DNSRecord, IPVersion, Zeroconf
 
 from covey.system.datagrams import leave_group
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import list_interfaces, route_source
+
+from .constants import CLASS_IN, FLAGS_QUERY
 
 _PORT = 5353
 _IPV4_GROUP = "224.0.0.251"
@@ -28,12 +30,29 @@ class LinkResponder(Zeroconf):
 
     Attributes:
         rows: all rows of this host. The owner keeps them current.
+        muted: the indexes of the interfaces on which it sends only queries.
     """
 
     def __init__(self, used: Sequence[Interface]) -> None:
         self._used = used
         self.rows = list_interfaces()
+        self.muted: set[int] = set()
         super().__init__(**_socket_arguments(used))
+
+    def cached(self) -> list[DNSRecord]:
+        """Return all records in the cache."""
+        return [record for name in self.cache.names() for record in self.cache.entries_with_name(name)]
+
+    def ask(self, questions: Iterable[tuple[str, int]]) -> None:
+        """Query for records by name and type, whether they are cached or not, and ask for answers by multicast.
+
+        A unicast answer reaches only one of the programs that share mDNS's port on a host.
+        """
+        query = DNSOutgoing(FLAGS_QUERY)
+        for name, kind in dict.fromkeys(questions):
+            query.add_question(DNSQuestion(name, kind, CLASS_IN))
+        if query.questions:
+            self.async_send(query)
 
     async def use(self, used: Sequence[Interface]) -> None:
         """Adapt to changed interfaces."""
@@ -69,14 +88,20 @@ class LinkResponder(Zeroconf):
             own = _host_of(sender.sock_name)
             if addr is not None:
                 own = route_source(_host_of((addr.removeprefix(_MAPPED_PREFIX), port, *v6_flow_scope))) or own
+            if out.is_response() and any(row.index in self.muted for row in self._rows_of(own)):
+                continue
             message = _with_only(out, self._reachable_beside(own, is_unicast=addr is not None))
             if message.questions or message.answers:
                 super().async_send(message, addr, port, v6_flow_scope, sender)
 
+    def _rows_of(self, own: str) -> list[Interface]:
+        """Return the rows that have an address of this host, which may include a zone."""
+        host, _, zone = own.partition("%")
+        return [row for row in self.rows if row.address == host and zone in ("", row.name, str(row.index))]
+
     def _reachable_beside(self, own: str, *, is_unicast: bool) -> set[bytes]:
         """Return the packed addresses to give to those who are reached from an address of this host."""
-        host, _, zone = own.partition("%")
-        rows = [row for row in self.rows if row.address == host and zone in ("", row.name, str(row.index))]
+        rows = self._rows_of(own)
         indexes = {row.index for row in rows}
         is_local = is_unicast and any(row.has(Flag.LOOPBACK) for row in rows)
         if is_local:

@@ -71,7 +71,7 @@ class ServiceEventKind(enum.Enum):
     FOUND = "found"
     CHANGED = "changed"
     LOST = "lost"
-    """It said goodbye, or its records expired."""
+    """It said goodbye, or no longer answers."""
 
 
 class ServiceEvent(Value):

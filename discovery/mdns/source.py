@@ -7,7 +7,7 @@ import base64
 import binascii
 import os
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Self
 from uuid import UUID
 
@@ -124,6 +124,7 @@ class MdnsSource:
         flood: the rate limit for records of any kind (per second, and burst), set above what a large office produces.
         flood_pause: seconds to suspend mDNS once that limit is exceeded, since a datagram full of records costs as much
             as twenty beacons.
+        has_peers: returns whether the node has a peer. Only one without peers keeps querying.
 
     Attributes:
         name: the final name of the instance.
@@ -141,7 +142,9 @@ class MdnsSource:
         interfaces: Sequence[str] = (),
         flood: tuple[float, float] = (2000.0, 20_000.0),
         flood_pause: float = 60.0,
+        has_peers: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._has_peers = has_peers
         self._flood = flood
         self._flood_pause = flood_pause
         self._announcement = announcement
@@ -217,7 +220,9 @@ class MdnsSource:
             on_interfaces_changed=query_again,
             refresh_properties=lambda: self._codec.encode(self._announcement)[1],
         )
-        watcher = ServiceWatcher(self._zone, browsed_type(SERVICE_TYPE), self._on_event)
+        watcher = ServiceWatcher(
+            self._zone, browsed_type(SERVICE_TYPE), self._on_event, should_query=lambda: not self._has_peers()
+        )
         async with self._zone as zone:
             zone.watch_packets(self._count_records)
             async with watcher:

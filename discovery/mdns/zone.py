@@ -9,7 +9,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from msgspec.structs import replace
 
@@ -25,6 +25,8 @@ from covey.system.threads import run_with_subprocess
 from covey.unexpected import contained, stop_task
 
 from ..interfaces import as_pins, check_pins, current_interfaces, usable_interfaces
+from .constants import CLASS_IN, TYPE_SRV
+from .host_name import HOST_PREFIX, host_name_for, identify_machine
 from .service import MAX_INSTANCE_LENGTH, Service, full_type
 
 if TYPE_CHECKING:
@@ -35,10 +37,10 @@ if TYPE_CHECKING:
 
 _DOT = "\u2024"
 """Looks like a dot. With a real one, the zeroconf package would end the label, and Avahi would show nothing."""
-_PROBE_TIMEOUT_MS = 1200
-"""Milliseconds to wait when probing whether a name is taken. Responders delay repeated answers by a second."""
-_HOST_PREFIX = "covey-"
-"""Prefix of the host names of our services."""
+_PROBE_INTERVALS = 0.25, 0.25, 0.7
+"""Seconds to wait after each query for a name that may be taken. Responders delay repeated answers by a second."""
+_PROBE_ROUNDS_ON_NEW_LINK = 2
+"""A switch may forward nothing during the first second or two after a link has come up."""
 _MAX_NAME_ATTEMPTS = 100
 """The names that are tried. A host that claims every name must not keep this one probing for ever."""
 _CONFLICT_WINDOW = 0.4
@@ -56,6 +58,20 @@ _log = get_logger(__name__)
 _zeroconf_log = logging.getLogger("zeroconf")
 
 
+class _Claim(NamedTuple):
+    """An SRV record for an instance name. Of several that are announced simultaneously, the lowest wins."""
+
+    is_covey: bool
+    host: str
+    port: int
+    weight: int
+    """Random, which tells apart programs with equal services on one machine, or on its clones."""
+
+    @classmethod
+    def of(cls, host: str, port: int, weight: int) -> Self:
+        return cls(host.lower().startswith(HOST_PREFIX), host.lower(), port, weight)
+
+
 class Zone:
     """A responder and querier from `__aenter__` to `__aexit__`, which adapts to changes of interfaces and addresses.
 
@@ -68,6 +84,7 @@ class Zone:
     Attributes:
         interfaces: one row for each address in use.
         zeroconf: the responder's `Zeroconf` object, with its cache and listeners.
+        service: the registered service as it is announced; None before that.
 
     Raises:
         InterfaceError: on entry, if the interface does not exist or is down.
@@ -86,7 +103,12 @@ class Zone:
         self._ipv6: bool | None = ipv6 or None
         self.responder: AsyncZeroconf
         self.zeroconf: LinkResponder
-        self._service: Service | None = None
+        self.service: Service | None = None
+        self._requested: Service | None = None
+        """The service as it was requested, if its name must be probed on each link."""
+        self._weight = 0
+        self._lock = asyncio.Lock()
+        """A link that comes up during a probe has missed some of it, and must wait for a probe of its own."""
         self._task: asyncio.Task[None] | None = None
         self.interfaces: tuple[Interface, ...] = ()
         self._on_interfaces_changed = on_interfaces_changed
@@ -174,63 +196,102 @@ class Zone:
         Raises:
             OptionError: no free name was found, or the name is not valid in DNS-SD.
         """
+        if not is_unique:
+            self._requested = service
+            self._weight = int.from_bytes(os.urandom(2))
+        async with self._lock:
+            return await self._register(service)
+
+    async def _register(self, service: Service) -> Service:
+        """Announce a service under the first of its names that is free."""
         from zeroconf import Error, NonUniqueNameException
 
         full = full_type(service.type)
-        service = replace(service, host=service.host or _own_host_name())
+        machine = await asyncio.to_thread(identify_machine)
+        host = service.host or host_name_for(machine, service.name, full)
+        taken_hosts: set[str] = set()
         for name in names_for(service.name):
-            named = replace(service, name=name, addresses=self._addresses())
-            if not is_unique and await self._is_taken(name, full):
-                continue
-            info = _info(named)
+            if host in taken_hosts and not service.host:
+                host = host_name_for(machine, name, full)
+            named = replace(service, name=name, host=host, addresses=self._addresses())
             try:
-                sent = await self.responder.async_register_service(info)
+                if await self._claim(named):
+                    return named
             except NonUniqueNameException:
-                continue
+                pass
             except Error as error:
                 reason = f"{service.name!r} cannot be registered: {type(error).__name__}"
                 raise OptionError("name", reason) from error
-            self._service = named  # From now on, it is updated when interfaces change.
-            await sent
-            has_won = None if is_unique else await self._wins_conflict(named, full)
-            if has_won is False:
-                self._service = None
-                # No goodbye is sent, because it would also remove the other service.
-                self.zeroconf.registry.async_remove(info)
-                continue
-            if has_won:
-                await asyncio.sleep(_CACHE_FLUSH_DELAY)
-                await self._announce(_info(self._service, weight=1))
-            return self._service
+            taken_hosts.update(rival.host for rival in self._rivals(named))
         raise OptionError("name", f"{service.name!r} is taken, and so are all numbered variants")
 
-    async def _is_taken(self, name: str, full: str) -> bool:
-        """Query by multicast whether a name is taken, so that the answer is multicast, too.
+    async def _claim(self, service: Service) -> bool:
+        """Announce a service unless its name is taken; return whether it has the name."""
+        must_probe = self._requested is not None
+        if must_probe and await self._is_taken(service):
+            return False
+        sent = await self.responder.async_register_service(self._info(service))
+        self.service = service
+        await sent
+        return not must_probe or await self._wins_conflict(service)
 
-        A unicast answer reaches only one of the programs that share mDNS's port on a host, so two of them might never
-        detect each other.
-        """
-        from zeroconf import DNSQuestionType
-        from zeroconf.asyncio import AsyncServiceInfo
+    async def _is_taken(self, service: Service, *, rounds: int = 1) -> bool:
+        """Query whether another program has the name of a service."""
+        for interval in _PROBE_INTERVALS * rounds:
+            if self._rivals(service):
+                return True
+            self.zeroconf.ask([(_full_name(service), TYPE_SRV)])
+            await asyncio.sleep(interval)
+        return bool(self._rivals(service))
 
-        query = AsyncServiceInfo(full, f"{name}.{full}")
-        if await query.async_request(self.zeroconf, _PROBE_TIMEOUT_MS, DNSQuestionType.QM):
-            return True
-        return bool(self.zeroconf.cache.async_entries_with_name(f"{name}.{full}".lower()))
-
-    async def _wins_conflict(self, service: Service, full: str) -> bool | None:
-        """Return whether we keep a name that was just announced; None if there is no other claim.
-
-        If several programs claim it simultaneously, a non-covey program wins, or else the one whose host name sorts
-        first.
-        """
+    async def _wins_conflict(self, service: Service) -> bool:
+        """Return whether we keep a name that was just announced. If not, the service is no longer registered."""
         await asyncio.sleep(_CONFLICT_WINDOW)
-        records = self.zeroconf.cache.async_entries_with_name(f"{service.name}.{full}".lower())
-        hosts = {server.lower() for record in records if (server := getattr(record, "server", ""))}
-        others = hosts - {service.host.lower()}
-        if not others:
-            return None
-        return _rank(service.host.lower()) < min(map(_rank, others))
+        rivals = self._rivals(service)
+        if not rivals:
+            return True
+        if min(rivals) < self._own_claim(service):
+            # No goodbye is sent, because it would also remove the other service.
+            self.zeroconf.registry.async_remove(self._info(service))
+            return False
+        await asyncio.sleep(_CACHE_FLUSH_DELAY)
+        # Browsers that hold the loser's record notice only a record that differs from the cached ones.
+        await self._announce(self._info(service, priority=1))
+        return True
+
+    def _rivals(self, service: Service) -> set[_Claim]:
+        """Return the claims of other programs to the name of a service."""
+        from zeroconf import DNSService
+
+        records = self.zeroconf.cache.async_all_by_details(_full_name(service), TYPE_SRV, CLASS_IN)
+        claims = {
+            _Claim.of(record.server, record.port, record.weight)
+            for record in records
+            if isinstance(record, DNSService)
+        }
+        return claims - {self._own_claim(service)}
+
+    def _own_claim(self, service: Service) -> _Claim:
+        return _Claim.of(service.host, service.port, self._weight)
+
+    async def _probe_again(self, service: Service, requested: Service) -> None:
+        """Announce the service on the muted links, under another name if its own is taken (RFC 6762, section 8)."""
+        self.zeroconf.cache.async_remove_records(self.zeroconf.cached())
+        if await self._is_taken(service, rounds=_PROBE_ROUNDS_ON_NEW_LINK):
+            goodbye = await self.responder.async_unregister_service(self._info(service))
+            await goodbye
+            self.zeroconf.muted.clear()
+        else:
+            self.zeroconf.muted.clear()
+            await self._announce(self._info(service))
+            if await self._wins_conflict(service):
+                return
+        renamed = await self._register(requested)
+        _log.warning(
+            "the mDNS name %r is taken on this network, so the service is now called %r",
+            service.name,
+            renamed.name,
+        )
 
     async def _watch_interfaces(self) -> None:
         """Adapt to changes of interfaces and addresses."""
@@ -240,8 +301,9 @@ class Zone:
             while True:
                 await changed.wait()
                 changed.clear()
-                with contained("mDNS on changed interfaces"):
-                    await self._update_interfaces()
+                async with self._lock:
+                    with contained("mDNS on changed interfaces"):
+                        await self._update_interfaces()
 
     async def _update_interfaces(self) -> None:
         self.zeroconf.rows = list_interfaces()
@@ -250,35 +312,57 @@ class Zone:
         except InterfaceError:  # The next change may bring a usable one.
             interfaces = tuple(row for row in self.interfaces if row.has(Flag.LOOPBACK))
         is_same = interfaces == self.interfaces
+        new_links = {row.index for row in interfaces if row not in self.interfaces}
         self.interfaces = interfaces
-        if not interfaces:
-            await self.zeroconf.use(())
+        has_same_addresses = self.service is None or self.service.addresses == self._addresses()
+        if is_same and (has_same_addresses or not interfaces):
             return
-        if is_same and (self._service is None or self._service.addresses == self._addresses()):
-            return
-        if (service := self._service) is not None:
-            properties = (
-                service.properties if self._refresh_properties is None else self._refresh_properties()
-            )
-            service = replace(service, addresses=self._addresses(), properties=properties)
-            self._service = service
-            self.zeroconf.registry.async_update(_info(service))
-        await self.zeroconf.use(interfaces)
-        if service is not None:
-            await self._announce(_info(service))
+        if self.service is not None and interfaces:
+            await self._move_service(self.service, new_links)
+        else:
+            await self.zeroconf.use(interfaces)
         if self._on_interfaces_changed is not None:
             await self._on_interfaces_changed()
 
+    async def _move_service(self, service: Service, new_links: set[int]) -> None:
+        """Announce the service on the current interfaces, with their addresses."""
+        properties = service.properties if self._refresh_properties is None else self._refresh_properties()
+        service = replace(service, addresses=self._addresses(), properties=properties)
+        self.service = service
+        if self._requested is not None:
+            self.zeroconf.muted |= new_links
+        self.zeroconf.registry.async_update(self._info(service))
+        await self.zeroconf.use(self.interfaces)
+        if self._requested is not None and self.zeroconf.muted:
+            await self._probe_again(service, self._requested)
+        else:
+            await self._announce(self._info(service))
+
     async def announce_properties(self, properties: Mapping[str, bytes]) -> None:
         """Replace the properties of the registered service."""
-        if self._service is not None:
-            self._service = replace(self._service, properties=properties)
-            await self._announce(_info(self._service))
+        if self.service is not None:
+            self.service = replace(self.service, properties=properties)
+            await self._announce(self._info(self.service))
 
     async def _announce(self, info: AsyncServiceInfo) -> None:
         """Update a registered service, and wait until its announcements have been sent."""
         sent = await self.responder.async_update_service(info)
         await sent
+
+    def _info(self, service: Service, *, priority: int = 0) -> AsyncServiceInfo:
+        """Return the description of a service for zeroconf."""
+        from zeroconf.asyncio import AsyncServiceInfo
+
+        return AsyncServiceInfo(
+            full_type(service.type),
+            _full_name(service),
+            port=service.port,
+            weight=self._weight,
+            priority=priority,
+            properties=dict(service.properties),
+            server=service.host,
+            parsed_addresses=[address.partition("%")[0] for address in service.addresses],
+        )
 
     def _addresses(self) -> tuple[str, ...]:
         """Return the addresses of our services: those of the interfaces in use."""
@@ -334,8 +418,8 @@ class AdvertisedService:
 
     @property
     def service(self) -> Service:
-        """The announced service; after entering, with its final name."""
-        return self._service
+        """The service as it is announced now. Its name changes if it is taken on a network that this host joins."""
+        return self._zone.service or self._service
 
     async def __aenter__(self) -> Self:
         """Check that the name is free, and announce the service; takes two or three seconds."""
@@ -343,7 +427,7 @@ class AdvertisedService:
         check_pins(self._pins)
         await self._zone.__aenter__()
         try:
-            self._service = await self._zone.register(self._service)
+            await self._zone.register(self._service)
         except BaseException:
             await self._zone.__aexit__(None, None, None)
             raise
@@ -376,30 +460,5 @@ def _assigned(rows: Sequence[Interface]) -> tuple[Interface, ...]:
     return tuple(row for row in rows if not row.is_tentative)
 
 
-def _own_host_name() -> str:
-    """Return a unique host name.
-
-    The machine's own name is not used: its address records belong to the machine's responder (Avahi), which would
-    report a conflict if covey announced different addresses.
-    """
-    return f"{_HOST_PREFIX}{os.urandom(4).hex()}.local."
-
-
-def _rank(host: str) -> tuple[bool, str]:
-    return host.startswith(_HOST_PREFIX), host
-
-
-def _info(service: Service, *, weight: int = 0) -> AsyncServiceInfo:
-    """Return the description of a service for zeroconf; a new `weight` makes zeroconf announce it again."""
-    from zeroconf.asyncio import AsyncServiceInfo
-
-    full = full_type(service.type)
-    return AsyncServiceInfo(
-        full,
-        f"{service.name}.{full}",
-        port=service.port,
-        weight=weight,
-        properties=dict(service.properties),
-        server=service.host,
-        parsed_addresses=[address.partition("%")[0] for address in service.addresses],
-    )
+def _full_name(service: Service) -> str:
+    return f"{service.name}.{full_type(service.type)}"

@@ -276,7 +276,14 @@ class DelayedMdns:
         ours = self._announcement
         names = context.interfaces
         self.farewell = _MDNS_GOODBYE_TIME
-        source = MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names)
+        source = MdnsSource(
+            ours,
+            self._sink,
+            codec=codec,
+            name=context.name,
+            interfaces=names,
+            has_peers=lambda: context.peer_count() > 0,
+        )
         async with source as self.source:
             self.round_end = asyncio.get_running_loop().time() + _MDNS_ROUND
             await asyncio.Event().wait()

@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from contextlib import AsyncExitStack
 from itertools import islice
 
 import pytest
@@ -32,6 +33,24 @@ async def test_programs_of_one_host_do_not_take_each_others_names(loopback: str)
         advertise("Kitchen", "_http._tcp", 81, interfaces=[loopback]) as second,
     ):
         assert (first.service.name, second.service.name) == ("Kitchen", "Kitchen-2")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("ports", [(80, 81), (80, 80)])
+async def test_equal_services_that_start_together_get_names_and_hosts_of_their_own(loopback, ports):
+    services = [advertise("Hall", "_http._tcp", port, interfaces=[loopback]) for port in ports]
+    async with AsyncExitStack() as stack:
+        await asyncio.gather(*map(stack.enter_async_context, services))
+        assert {each.service.name for each in services} == {"Hall", "Hall-2"}
+        assert services[0].service.host != services[1].service.host
+
+
+@pytest.mark.integration
+async def test_a_service_keeps_its_host_name_when_it_restarts(loopback):
+    async with advertise("Porch", "_http._tcp", 80, interfaces=[loopback]) as first:
+        pass
+    async with advertise("Porch", "_http._tcp", 81, interfaces=[loopback]) as second:
+        assert (second.service.name, second.service.host) == ("Porch", first.service.host)
 
 
 @pytest.fixture
