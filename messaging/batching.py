@@ -5,13 +5,18 @@ program may compute instead of letting its loop run, as a worker with a backlog 
 therefore written at once, with all that is still held. So is one per millisecond of a stream, which spares the fast
 paths from recording each message's time. That time is kept for the socket and not for each pipe, because a burst to
 many peers reaches each of them only now and then.
+
+A sender that never has to wait yields to the event loop now and then, before it queues a message. If another task
+sends meanwhile, it queues that message before its own, so messages keep the order in which their sends began.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextlib import suppress
 from time import perf_counter
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from covey.errors import StateError
 
@@ -31,15 +36,57 @@ class Flushable(Protocol):
         ...
 
 
+_tasks_to_cancel: Final[set[asyncio.Task[Any]]] = set()
+"""The tasks whose cancellation is postponed. They get no further help, which could postpone it forever."""
+
+
+class _YieldingSend:
+    """A send that has begun, and lets the event loop run before it queues its message."""
+
+    __slots__ = ("_cancel_requests", "_queue", "_task", "is_queued")
+
+    def __init__(self, queue: Callable[[], bool]) -> None:
+        self._queue = queue
+        self._task = asyncio.current_task()
+        self._cancel_requests = 0 if self._task is None else self._task.cancelling()
+        self.is_queued = False
+
+    def queue(self) -> None:
+        """Queue the message on behalf of its task, unless that is being cancelled."""
+        task = self._task
+        if task is None or task.cancelling() > self._cancel_requests or task in _tasks_to_cancel:
+            return
+        with suppress(Exception):  # The task tries again, and then gets the error itself.
+            self.is_queued = self._queue()
+
+    def postpone(self, cancellation: asyncio.CancelledError) -> None:
+        """Move a cancellation to the task's next wait, because a cancelled send must not have sent anything."""
+        task = self._task
+        assert task is not None
+
+        def cancel() -> None:
+            _tasks_to_cancel.discard(task)
+            if (
+                task.cancelling() > self._cancel_requests
+            ):  # A timeout withdraws its request when its block ends.
+                task.uncancel()
+                task.cancel(*cancellation.args[:1])
+
+        _tasks_to_cancel.add(task)
+        task.get_loop().call_soon(cancel)
+
+
 class Batcher:
     """Flushes the queues of one socket in the next event loop iteration, or earlier after a pause.
 
     Attributes:
         due: the `perf_counter` time from which no message is held. Until then, a fast path need not call `queued`.
-        must_yield: whether a sender that can wait should call `let_loop_run` before its next message.
+        must_yield: whether a sender that can wait must call `let_loop_run` before its next message.
+        yielding: the send that is in `let_loop_run`. A sender that cannot wait must first call `queue_yielding`.
     """
 
     __slots__ = (
+        "_due",
         "_flushed_at",
         "_has_waited",
         "_held",
@@ -49,6 +96,7 @@ class Batcher:
         "_unbatched",
         "due",
         "must_yield",
+        "yielding",
     )
 
     def __init__(self) -> None:
@@ -59,8 +107,10 @@ class Batcher:
         self._has_waited = False  # whether the program has let its loop run since a batch was last due
         self._unbatched = 0  # number of further messages to write singly
         self._flushed_at = 0.0
+        self._due = 0.0  # the same as `due`, except that the latter is 0 while a send is yielding
         self.due = 0.0
         self.must_yield = False
+        self.yielding: _YieldingSend | None = None
 
     def hold(self, queue: Flushable, loop: asyncio.AbstractEventLoop) -> None:
         """Flush a queue in the next iteration of `loop` at the latest.
@@ -77,20 +127,55 @@ class Batcher:
         if perf_counter() < self.due:
             return
         writes = max(peers, len(self._held), 1)
-        self.due = self._flushed_at + PAUSE + (writes - 1) * _DELAY_PER_PEER
-        overdue = perf_counter() - self.due
+        self._due = self._flushed_at + PAUSE + (writes - 1) * _DELAY_PER_PEER
+        if self.yielding is None:
+            self.due = self._due
+        overdue = perf_counter() - self._due
         if overdue >= 0 or self._unbatched:
             # Earlier writes to many peers take time too, and must not pass for a computation.
             self._flush_now(has_paused=overdue >= writes * PAUSE)
 
-    async def let_loop_run(self) -> None:
-        """Yield to the event loop for one iteration, on behalf of a program that does not wait itself."""
-        self.must_yield = False
+    async def let_loop_run(self, queue: Callable[[], bool]) -> bool:
+        """Yield to the event loop for one iteration, on behalf of a program that does not wait itself.
+
+        Args:
+            queue: queues the caller's message, or returns False if there is no room.
+
+        Returns:
+            Whether a later send has queued the message meanwhile.
+        """
+        if self.yielding is not None:
+            self.queue_yielding()
+            return False
+        send = _YieldingSend(queue)
+        self.yielding = send
+        # These two divert all later sends from their fast paths to this method.
+        self.must_yield = True
+        self.due = 0.0
         self._is_yielding = True
         try:
             await asyncio.sleep(0)
+        except asyncio.CancelledError as cancellation:
+            if not send.is_queued:
+                raise
+            send.postpone(cancellation)
         finally:
-            self._is_yielding = False
+            if self.yielding is send:
+                self._reopen_fast_paths()
+            self._is_yielding = self.yielding is not None
+        return send.is_queued
+
+    def queue_yielding(self) -> None:
+        """Queue the message of the send that is yielding, if there is one, so that no later message overtakes it."""
+        send = self.yielding
+        if send is not None:
+            self._reopen_fast_paths()
+            send.queue()
+
+    def _reopen_fast_paths(self) -> None:
+        self.yielding = None
+        self.must_yield = False
+        self.due = self._due
 
     def _flush_now(self, *, has_paused: bool) -> None:
         if self._loop is not None:  # Otherwise nothing was ever held.
@@ -118,11 +203,11 @@ class Batcher:
 
     def _on_iteration(self, loop: asyncio.AbstractEventLoop) -> None:
         self._is_scheduled = False
-        self.must_yield = False
+        self.must_yield = self.yielding is not None
         if not self._is_yielding:
             self._has_waited = True
             self._unbatched = 0
-        is_in_time = bool(self._held) and perf_counter() < self.due
+        is_in_time = bool(self._held) and perf_counter() < self._due
         try:
             self._flush()
         finally:
@@ -133,7 +218,9 @@ class Batcher:
 
     def _restart(self) -> None:
         self._flushed_at = perf_counter()
-        self.due = self._flushed_at + (0 if self._unbatched else PAUSE)
+        self._due = self._flushed_at + (0 if self._unbatched else PAUSE)
+        if self.yielding is None:
+            self.due = self._due
 
     def _flush(self) -> None:
         held = self._held

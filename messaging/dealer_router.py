@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from covey.errors import NoRoute, UsageError, WouldBlock
@@ -15,7 +16,7 @@ from covey.transports.stream import StreamLink
 from .events import Disconnected
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import AddressedSender, BalancedSender, Payload, as_message
+from .sending import EAGER_COLLECTIONS, AddressedSender, BalancedSender, Payload, as_message
 from .shared_options import Conflating, Hiccup, Probing, SendsHello
 
 if TYPE_CHECKING:
@@ -236,7 +237,8 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         """
         identity, message = self._split_address(frames)
         if next(self._yield_points) or self._batcher.must_yield:
-            await self._batcher.let_loop_run()
+            await self._yield_and_queue(partial(self._route, identity, message))
+            return
         while not self._route(identity, message):
             await self._wait(self._writers)
 
@@ -249,6 +251,8 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             WouldBlock: the peer's queue is full (`router_mandatory`).
         """
         identity, message = self._split_address(frames)
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
         if not self._route(identity, message):
             raise WouldBlock(f"the queue of {identity!r} is full")
 
@@ -263,6 +267,10 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     @role("sends")
     async def send_many(self, messages: Iterable[Sequence[Payload]]) -> int:
         """Send many messages, each in the form used by `send_multipart`, and return how many were sent."""
+        if type(messages) in EAGER_COLLECTIONS:
+            return await self._send_collection(
+                messages, lambda frames: self._route(*self._split_address(frames))
+            )
         count = 0
         for frames in messages:
             await self.send_multipart(frames)

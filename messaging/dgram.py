@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from covey.errors import (
@@ -56,12 +57,10 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
             SocketClosed: the socket was closed.
         """
         if self._batcher.must_yield:
-            await self._batcher.let_loop_run()
-        pipe, message = self._route(frames)
-        while pipe.full:
-            await self._wait(self._writers)
-        pipe.write(message)
-        self._batcher.queued()
+            await self._yield_and_queue(partial(self._queue, frames))
+            return
+        while not self._queue(frames):
+            await self._wait_writable()
 
     @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
@@ -71,11 +70,18 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
             WouldBlock: the queue is full.
             UsageError, MessageTooLarge, StateError, SocketClosed: see `send_multipart`.
         """
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
+        if not self._queue(frames):
+            raise WouldBlock("the queue is full")
+
+    def _queue(self, frames: Sequence[Payload]) -> bool:
         pipe, message = self._route(frames)
         if pipe.full:
-            raise WouldBlock("the queue is full")
+            return False
         pipe.write(message)
         self._batcher.queued()
+        return True
 
     async def send_to(self, address: str, data: Payload) -> None:
         """Send a datagram; waits and raises like `send_multipart`."""

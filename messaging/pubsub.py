@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
@@ -134,11 +134,16 @@ class Publisher(AddressedSender):
     async def _send_individually(self, message: Message) -> None:
         """Send a message that cannot join the current run; after a full run, let other tasks run first."""
         if next(self._yield_points) or self._run.is_exhausted or self._batcher.must_yield:
-            await self._batcher.let_loop_run()
+            await self._yield_and_queue(partial(self._queue, message))
+            return
         if self._connections.closed:
             self._check_open()
         while not self._distribute(message):
-            await self._wait(self._writers)
+            await self._wait_writable()
+
+    def _queue(self, message: Message) -> bool:
+        self._check_open()
+        return self._distribute(message)
 
     @fast_path("send")
     def send_nowait(self, data: Payload) -> None:
@@ -168,28 +173,24 @@ class Publisher(AddressedSender):
         """
         count = 0
         for chunk in _in_chunks(messages):
+            count += len(chunk)
             if len(chunk) == 1:
                 # `covey.blocking` passes an iterator's messages singly, and yielding for each would be slow.
                 await self._send_individually(chunk[0])
             else:
-                await asyncio.sleep(0)
-                self._check_open()
-                await self._send_chunk(chunk)
-            count += len(chunk)
+                await self._yield_and_queue(partial(self._queue_chunk, chunk))
         return count
 
-    async def _send_chunk(self, chunk: list[Message]) -> None:
-        done = 0
-        has_large = any_large(chunk)
-        while done < len(chunk):
-            everybody = None if self._has_custom_routing or has_large else self._table.everybody
-            if everybody is not None:
-                sent = self._distribute_run(chunk[done:] if done else chunk, everybody)
-            else:
-                sent = self._distribute_individually(chunk, done)
-            done += sent
-            if done < len(chunk):
-                await self._wait(self._writers)
+    def _queue_chunk(self, chunk: list[Message]) -> bool:
+        """Send messages and remove them from the list; return False if a full queue requires waiting."""
+        self._check_open()
+        everybody = None if self._has_custom_routing or any_large(chunk) else self._table.everybody
+        if everybody is not None:
+            sent = self._distribute_run(chunk, everybody)
+        else:
+            sent = self._distribute_individually(chunk)
+        del chunk[:sent]
+        return not chunk
 
     def _distribute_run(self, run: list[Message], pipes: Sequence[Pipe]) -> int:
         """Send messages to all of `pipes` until a full queue requires waiting; return how many."""
@@ -207,14 +208,16 @@ class Publisher(AddressedSender):
             sent += len(part)
         return sent
 
-    def _distribute_individually(self, chunk: list[Message], begin: int) -> int:
-        """Send messages one at a time, starting at `begin`, until a full queue requires waiting; return how many."""
-        for index in range(begin, len(chunk)):
-            if not self._distribute(chunk[index]):
-                return index - begin
-        return len(chunk) - begin
+    def _distribute_individually(self, chunk: list[Message]) -> int:
+        """Send messages one at a time until a full queue requires waiting; return how many."""
+        for count, message in enumerate(chunk):
+            if not self._distribute(message):
+                return count
+        return len(chunk)
 
     def _distribute_now(self, message: Message) -> None:
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
         self._check_open()
         if not self._distribute(message):
             raise WouldBlock("a subscriber's queue is full")

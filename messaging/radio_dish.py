@@ -7,6 +7,7 @@ message is one datagram, or two frames in a PGM stream, and every DISH does its 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from covey.errors import MessageTooLarge, OptionError, ProtocolError, SocketClosed, StateError, WouldBlock
@@ -16,7 +17,7 @@ from covey.transports.link import Message
 
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import AddressedSender, Payload, as_payload
+from .sending import EAGER_COLLECTIONS, AddressedSender, Payload, as_payload
 from .waiting import WaitQueue
 
 if TYPE_CHECKING:
@@ -147,8 +148,8 @@ class Radio(AddressedSender):
         """
         message = self._as_message(data, group)
         if next(self._yield_points) or self._batcher.must_yield:
-            await self._batcher.let_loop_run()
-        self._check_open()
+            await self._yield_and_queue(partial(self._distribute, message))
+            return
         while not self._distribute(message):
             await self._wait(self._writers)
 
@@ -161,7 +162,8 @@ class Radio(AddressedSender):
             OptionError, MessageTooLarge, SocketClosed: see `send`.
         """
         message = self._as_message(data, group)
-        self._check_open()
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
         if not self._distribute(message):
             raise WouldBlock("a receiver's queue is full")
 
@@ -171,6 +173,10 @@ class Radio(AddressedSender):
 
         Cancel: the messages up to some point were sent, in order.
         """
+        if type(messages) in EAGER_COLLECTIONS:
+            return await self._send_collection(
+                messages, lambda data: self._distribute(self._as_message(data, group))
+            )
         count = 0
         for data in messages:
             await self.send(data, group)
@@ -195,6 +201,7 @@ class Radio(AddressedSender):
 
     def _distribute(self, message: list[bytes]) -> bool:
         """Send to the group; return False, with nothing sent, if a full queue requires waiting."""
+        self._check_open()
         pipes = self._table.members(message[0])
         if any(pipe.full and self._must_wait(pipe) for pipe in pipes):
             return False

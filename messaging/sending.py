@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
 from time import perf_counter
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
 from covey.marks import fast_path, role
@@ -22,7 +23,11 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
+T = TypeVar("T")
 _CHUNK = 1000
+"""Messages of a collection that `send_many` queues at a time. Other tasks may run between two chunks."""
+_ADDRESSED_CHUNK = 256
+"""The same for a socket that may drop messages, whose receivers in the same event loop must get their turn sooner."""
 _INVALID_MESSAGE = (TypeError, ValueError, NotSupportedByType)
 """The errors that converting a message may raise."""
 EAGER_COLLECTIONS = frozenset({list, tuple, deque, set, frozenset, type({}.values())})
@@ -68,12 +73,55 @@ def as_message(frames: Sequence[Payload]) -> Message:
     return [as_payload(frame) for frame in frames]
 
 
-class AddressedSender(Socket):
-    """A socket whose messages go to specific peers, so that sending may have to wait for one of them."""
+class Sender(Socket):
+    """A socket whose sends may have to wait for room."""
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
         self._writers = WaitQueue()
+
+    async def _wait_writable(self) -> None:
+        await self._wait(self._writers)
+
+    async def _yield_and_queue(self, queue: Callable[[], bool]) -> None:
+        """Let other tasks run without being overtaken by them, and call `queue` until it has found room."""
+        if await self._batcher.let_loop_run(queue):
+            return
+        while not queue():
+            await self._wait_writable()
+
+    async def _send_in_chunks(
+        self, messages: Iterable[T], queue_chunk: Callable[[list[T]], bool], length: int
+    ) -> int:
+        """Send the messages of a collection, and return how many there were.
+
+        Args:
+            messages: the collection.
+            queue_chunk: queues messages while there is room, removes them from its list, and returns whether all fit.
+            length: the number of messages in a chunk.
+        """
+        upcoming = iter(messages)
+        count = 0
+        while chunk := [*islice(upcoming, length)]:
+            count += len(chunk)
+            if self._batcher.must_yield:
+                await self._yield_and_queue(partial(queue_chunk, chunk))
+                continue
+            while not queue_chunk(chunk):
+                await self._wait_writable()
+        return count
+
+    def socket_closed(self, error: SocketClosed) -> None:
+        """Raise `error` in all calls waiting for room."""
+        super().socket_closed(error)
+        self._writers.fail(error)
+
+
+class AddressedSender(Sender):
+    """A socket whose messages go to specific peers, so that sending may have to wait for one of them."""
+
+    def __init__(self, **options: Unpack[Arguments]) -> None:
+        super().__init__(**options)
         self._yield_points = yield_points()
 
     @property
@@ -90,10 +138,23 @@ class AddressedSender(Socket):
         super().pipe_detached(pipe)
         self._writers.wake_all()
 
-    def socket_closed(self, error: SocketClosed) -> None:
-        """Raise `error` in all calls waiting for room."""
-        super().socket_closed(error)
-        self._writers.fail(error)
+    async def _send_collection(self, messages: Iterable[T], queue: Callable[[T], bool]) -> int:
+        """Send each message of a collection with `queue`, which returns False if it must wait; return how many."""
+
+        def queue_chunk(chunk: list[T]) -> bool:
+            count = 0
+            try:
+                for message in chunk:
+                    if not queue(message):
+                        return False
+                    count += 1
+                    if next(self._yield_points):
+                        self._batcher.must_yield = True
+            finally:
+                del chunk[:count]
+            return True
+
+        return await self._send_in_chunks(messages, queue_chunk, _ADDRESSED_CHUNK)
 
     def _write_or_drop(self, pipe: Pipe, run: list[Message], *, has_large: bool = False) -> None:
         """Write messages to a peer until its queue is full; drop and count the rest."""
@@ -106,7 +167,7 @@ class AddressedSender(Socket):
             self.count_dropped(pipe, len(run) - sent, "the receiver's queue is full")
 
 
-class BalancedSender(Socket):
+class BalancedSender(Sender):
     """A socket that sends to one peer at a time: `send`, `send_multipart`, `send_many`."""
 
     sends_in_turn = True
@@ -117,7 +178,6 @@ class BalancedSender(Socket):
         super().__init__(**options)
         self._writable: deque[Pipe] = deque()  # pipes with room, the next one first
         self._only: Pipe | None = None  # the only pipe with room, as of the last write
-        self._writers = WaitQueue()
 
     @role("sends")
     @fast_path("send")
@@ -143,7 +203,8 @@ class BalancedSender(Socket):
             return
         message = as_payload(data)
         if self._batcher.must_yield:
-            await self._batcher.let_loop_run()
+            await self._yield_and_queue(partial(self._queue, message))
+            return
         while not self._push(message):
             await self._wait_writable()
         self._batcher.queued()
@@ -159,7 +220,8 @@ class BalancedSender(Socket):
         if _append_pair(self._only, message, self._batcher.due):
             return
         if self._batcher.must_yield:
-            await self._batcher.let_loop_run()
+            await self._yield_and_queue(partial(self._queue, message))
+            return
         while not self._push(message):
             await self._wait_writable()
         self._batcher.queued()
@@ -171,6 +233,8 @@ class BalancedSender(Socket):
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
         """
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
         if not self._push(as_payload(data)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
@@ -183,6 +247,8 @@ class BalancedSender(Socket):
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
         """
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
         if not self._push(self._as_message(frames)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
@@ -201,12 +267,13 @@ class BalancedSender(Socket):
             try:
                 batch = self._as_batch(messages)
             except _INVALID_MESSAGE:
-                pass  # The loop below stops at the invalid message.
+                pass  # The code below stops at the invalid message.
             else:
-                return await self._send_batch(batch)
-        is_eager = type(messages) in EAGER_COLLECTIONS  # Any other iterable may pause between its messages.
+                return await self._send_in_chunks(batch, self._queue_converted, _CHUNK)
+        if type(messages) in EAGER_COLLECTIONS:
+            return await self._send_in_chunks(messages, self._queue_chunk, _CHUNK)
         count = 0
-        for data in messages:
+        for data in messages:  # An iterator may pause between its messages.
             count += 1
             pipe = self._only
             # This is the fast path of `send`.
@@ -215,34 +282,51 @@ class BalancedSender(Socket):
                 and len(pipe.outbox) < pipe.open_until
                 and type(data) is bytes
                 and len(data) < LARGE
-                and (is_eager or perf_counter() < self._batcher.due)
+                and perf_counter() < self._batcher.due
             ):
                 pipe.outbox.append(data)
                 continue
             message = data if type(data) is bytes else self._any_message(data)
             if self._batcher.must_yield:
-                await self._batcher.let_loop_run()
+                await self._yield_and_queue(partial(self._queue, message))
+                continue
             while not self._push(message):
                 await self._wait_writable()
-            if not is_eager:
-                self._batcher.queued()
-        if is_eager:
             self._batcher.queued()
         return count
 
-    async def _send_batch(self, batch: list[Message]) -> int:
-        """Queue a list of messages, most of which have several frames."""
-        done = 0
-        while done < len(batch):
-            if self._batcher.must_yield:
-                await self._batcher.let_loop_run()
-            if sent := self._push_many(batch[done : done + _CHUNK]):
-                done += sent
-                self._batcher.must_yield = True
-            else:
-                await self._wait_writable()
+    def _queue_chunk(self, chunk: list[Payload | Sequence[Payload]]) -> bool:
+        """Convert and queue messages one by one; see `_send_in_chunks`."""
+        count = 0
+        try:
+            for data in chunk:
+                pipe = self._only
+                # This is the fast path of `send`.
+                if (
+                    pipe is not None
+                    and len(pipe.outbox) < pipe.open_until
+                    and type(data) is bytes
+                    and len(data) < LARGE
+                ):
+                    pipe.outbox.append(data)
+                elif not self._push(data if type(data) is bytes else self._any_message(data)):
+                    return False
+                count += 1
+        finally:
+            del chunk[:count]
         self._batcher.queued()
-        return done
+        return True
+
+    def _queue_converted(self, chunk: list[Message]) -> bool:
+        """Queue messages in bulk, most of which have several frames; see `_send_in_chunks`."""
+        while chunk:
+            sent = self._push_many(chunk)
+            if not sent:
+                return False
+            del chunk[:sent]
+        self._batcher.must_yield = True
+        self._batcher.queued()
+        return True
 
     @role("takes messages")
     def send_many_nowait(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
@@ -260,6 +344,7 @@ class BalancedSender(Socket):
         Raises:
             WouldBlock: the last peer left while an iterator produced a message. Only that message was not queued.
         """
+        self._batcher.queue_yielding()
         if type(messages) not in EAGER_COLLECTIONS:
             return self._send_singly(iter(messages))
         upcoming = iter(messages)
@@ -361,8 +446,12 @@ class BalancedSender(Socket):
                 pipes.remove(pipe)
         return True
 
-    async def _wait_writable(self) -> None:
-        await self._wait(self._writers)
+    def _queue(self, message: Message) -> bool:
+        """Do what `_push` does, and flush if that is due."""
+        if not self._push(message):
+            return False
+        self._batcher.queued()
+        return True
 
     def pipe_attached(self, pipe: Pipe) -> None:
         """Add the peer to the rotation."""
@@ -383,11 +472,6 @@ class BalancedSender(Socket):
         if pipe in self._pipes and pipe not in self._writable:
             self._writable.append(pipe)
         self._writers.wake_all()
-
-    def socket_closed(self, error: SocketClosed) -> None:
-        """Raise `error` in all calls waiting for room."""
-        super().socket_closed(error)
-        self._writers.fail(error)
 
 
 def as_messages(batch: list[Payload | Sequence[Payload]]) -> list[Message]:

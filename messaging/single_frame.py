@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import NoRoute, NotSupportedByType, SocketClosed, StateError, WouldBlock
@@ -160,7 +161,8 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
         """
         message = as_payload(data)
         if next(self._yield_points) or self._batcher.must_yield:
-            await self._batcher.let_loop_run()
+            await self._yield_and_queue(partial(self._route, routing_id, message))
+            return
         while not self._route(routing_id, message):
             await self._wait(self._writers)
 
@@ -172,6 +174,8 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
             NoRoute: no peer has that routing id.
             WouldBlock: the peer's queue is full.
         """
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
         if not self._route(routing_id, as_payload(data)):
             raise WouldBlock(f"the queue of peer {routing_id} is full")
 

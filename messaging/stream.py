@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import NoRoute, UsageError, WouldBlock
@@ -107,7 +108,8 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
             NoRoute: no connection has this routing id.
         """
         if next(self._yield_points) or self._batcher.must_yield:
-            await self._batcher.let_loop_run()
+            await self._yield_and_queue(partial(self._route, frames))
+            return
         while not self._route(frames):
             await self._wait(self._writers)
 
@@ -119,6 +121,8 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
             NoRoute: no connection has this routing id.
             WouldBlock: the connection's queue is full.
         """
+        if self._batcher.yielding is not None:
+            self._batcher.queue_yielding()
         if not self._route(frames):
             raise WouldBlock("the connection's queue is full")
 

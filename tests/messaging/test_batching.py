@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from contextlib import AsyncExitStack
+from itertools import count
+from random import Random
 
 import pytest
 
@@ -230,3 +232,133 @@ async def test_a_sender_that_keeps_yielding_writes_once_per_iteration(stack, clo
             await sender.send(b"x")
         await asyncio.sleep(0)
     assert writes == [60] * 5
+
+
+async def connected_pair(stack, kind):
+    """Return a receiver, and functions that send it a body: by waiting, without waiting, and in a list."""
+    kinds = {
+        "push": (covey.Push, covey.Pull),
+        "pub": (covey.Pub, covey.Sub),
+        "router": (covey.Router, covey.Dealer),
+        "radio": (covey.Radio, covey.Dish),
+    }
+    sender, receiver = kinds[kind][0](sndhwm=0), kinds[kind][1](rcvhwm=0, routing_id=b"peer")
+    await connect(stack, sender, receiver)
+    if kind == "pub":
+        receiver.subscribe(b"")
+        await sender.wait_subscribed()
+    elif kind == "radio":
+        receiver.join("")
+        await sender.wait_joined()
+    elif kind == "router":
+        return (
+            receiver,
+            lambda body: sender.send_multipart([b"peer", body]),
+            lambda body: sender.send_multipart_nowait([b"peer", body]),
+            lambda bodies: sender.send_many([[b"peer", body] for body in bodies]),
+        )
+    return receiver, sender.send, sender.send_nowait, sender.send_many
+
+
+each_kind = pytest.mark.parametrize("kind", ["push", "pub", "router", "radio"])
+
+
+@each_kind
+@pytest.mark.parametrize("pauses", [0, 0.01, 0.5])
+async def test_messages_keep_the_order_in_which_their_sends_began(stack, clock, kind, pauses):
+    receiver, send, send_nowait, send_many = await connected_pair(stack, kind)
+    rng, numbers = Random(1), count()
+
+    async def report():
+        for _ in range(300):
+            if rng.random() < pauses:
+                clock.compute()
+            choice = rng.random()
+            if choice < 0.8:
+                await send(b"%d" % next(numbers))
+            elif choice < 0.9:
+                send_nowait(b"%d" % next(numbers))
+            else:
+                await send_many([b"%d" % next(numbers) for _ in range(3)])
+
+    await asyncio.gather(*(report() for _ in range(5)))
+    total = next(numbers)
+    assert [int(await receiver.recv()) for _ in range(total)] == [*range(total)]
+
+
+@each_kind
+async def test_the_streams_of_several_tasks_share_their_writes(stack, clock, writes, kind):
+    _, send, _, _ = await connected_pair(stack, kind)
+
+    async def stream():
+        for _ in range(2000):
+            await send(b"x")
+
+    await asyncio.gather(stream(), stream(), stream())
+    assert len(writes) < 100
+
+
+async def yielding_send(stack, clock, sending):
+    """Return a receiver, a way to send to it, and a task that is yielding in the send of `sending`."""
+    receiver, send, send_nowait, _ = await connected_pair(stack, "push")
+
+    async def compute_and_send():
+        for _ in range(2):
+            clock.compute()
+            send_nowait(b"before")
+        await sending(send)
+
+    task = asyncio.create_task(compute_and_send())
+    await asyncio.sleep(0)
+    assert not task.done()
+    assert [receiver.can_receive, task.cancelling()] == [False, 0]
+    return receiver, send_nowait, task
+
+
+async def test_a_later_send_does_not_queue_the_message_of_a_cancelled_one(stack, clock):
+    receiver, send_nowait, task = await yielding_send(stack, clock, lambda send: send(b"cancelled"))
+    task.cancel()
+    send_nowait(b"later")
+    await asyncio.wait([task])
+    assert task.cancelled()
+    assert [await receiver.recv() for _ in range(3)] == [b"before", b"before", b"later"]
+
+
+async def test_a_send_whose_message_is_queued_returns_and_its_task_is_cancelled_afterwards(stack, clock):
+    returned = []
+
+    async def sending(send):
+        returned.append(await send(b"first"))
+        await asyncio.Event().wait()
+
+    receiver, send_nowait, task = await yielding_send(stack, clock, sending)
+    send_nowait(b"later")
+    task.cancel()
+    await asyncio.wait([task])
+    assert (returned, task.cancelled()) == ([None], True)
+    assert [await receiver.recv() for _ in range(4)][2:] == [b"first", b"later"]
+
+
+@each_kind
+async def test_tasks_that_send_in_turn_can_be_cancelled_and_know_what_they_have_sent(stack, clock, kind):
+    receiver, send, send_nowait, _ = await connected_pair(stack, kind)
+    sent = []
+
+    async def stream(name):
+        for number in range(1000):
+            clock.compute()
+            await send(b"%d %d" % (name, number))
+            sent.append(b"%d %d" % (name, number))
+
+    tasks = [asyncio.create_task(stream(name)) for name in range(4)]
+    for task in tasks:
+        await asyncio.sleep(0)
+        send_nowait(b"other")
+        task.cancel()
+    await asyncio.wait(tasks)
+    assert all(task.cancelled() for task in tasks)
+    await send(b"end")
+    received = []
+    while (body := await receiver.recv()) != b"end":
+        received.append(body)
+    assert sorted(received) == sorted([*sent, *[b"other"] * 4])
