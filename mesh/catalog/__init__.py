@@ -5,7 +5,7 @@ Offers are therefore subject to certificate permissions, and end with their node
 
 ::
 
-    offering   machine.py (its addresses) ──► offer.py (checks each) ──► services, with details
+    offering   machine.py (its addresses) ──► offer.py (checks each) ──► services, with details; advertiser.py (mDNS)
     reading    catalog.py ──► choice.py (which address?) ◄── paths.py (does it answer?) ──► index.py
 """
 

@@ -55,11 +55,13 @@ class CheckFailed(Exception):
     """A failed check, with the reason.
 
     Attributes:
-        is_conclusive: whether the failure counts without a second check to confirm it.
+        is_conclusive: whether the failure needs no further check to confirm it, as when the port is closed.
+        is_timeout: whether the check took too long.
     """
 
-    def __init__(self, reason: str, *, is_conclusive: bool = False) -> None:
+    def __init__(self, reason: str, *, is_conclusive: bool = False, is_timeout: bool = False) -> None:
         super().__init__(reason)
+        self.is_timeout = is_timeout
         self.is_conclusive = is_conclusive
 
 
@@ -188,8 +190,7 @@ def _as_failure(subject: object, timeout: float) -> Iterator[None]:
     try:
         yield
     except TimeoutError:
-        # A second timeout would keep a frozen server in DNS for too long.
-        raise CheckFailed(f"no result within {timeout:g} s", is_conclusive=True) from None
+        raise CheckFailed(f"no result within {timeout:g} s", is_timeout=True) from None
     except ConnectionRefusedError:
         raise CheckFailed(f"nothing is listening on {subject}", is_conclusive=True) from None
     except OSError as error:

@@ -22,6 +22,7 @@ MAX_LOST = 4096
 _MAX_LOST_TAGS = 16
 """Maximum number of tags kept for a lost port. With `MAX_LOST`, this bounds their memory to about 25 MB."""
 _PLACE = attrgetter("name", "machine", "address", "port")
+_IDENTITY = attrgetter("name", "machine", "port")
 _RANKS = {state: rank for rank, state in enumerate(get_args(State))}
 
 
@@ -52,10 +53,22 @@ class InstanceIndex:
                 self._lost.pop((instance.name, address, instance.port), None)
         for instance in removed:
             self._remove(instance)
+        if self._lost:
+            self._forget_moved(added, removed)
         changed = {instance.name for instance in removed | added}
         for name in changed:
             self._merged.pop(name, None)
         return changed
+
+    def _forget_moved(self, added: Iterable[Instance], removed: Iterable[Instance]) -> None:
+        """Forget the lost ports that their machines offer again, at whatever address."""
+        # A port that only changes its state was there before, so it is not the lost one.
+        known = set(map(_PLACE, removed))
+        returned = {_IDENTITY(instance) for instance in added if _PLACE(instance) not in known}
+        if not returned:
+            return
+        for key in [key for key, (lost, _) in self._lost.items() if _IDENTITY(lost) in returned]:
+            del self._lost[key]
 
     def _remove(self, instance: Instance) -> None:
         self._by_name[instance.name].remove(instance)
@@ -83,11 +96,21 @@ class InstanceIndex:
             self._lost[instance.name, instance.address, instance.port] = lost, now + KEEP_LOST
 
     def _is_also_offered(self, instance: Instance) -> bool:
-        endpoint = instance.address, instance.port
         return any(
-            other.node != instance.node and (other.address, other.port) == endpoint
+            other.address == instance.address or self._has_moved(instance, other)
             for other in self._by_name[instance.name]
+            if other.node != instance.node and other.port == instance.port
         )
+
+    def _has_moved(self, old: Instance, new: Instance) -> bool:
+        """Whether two nodes are on one machine, which no longer has the address of the old port."""
+        if old.machine_id != new.machine_id:
+            return False
+        return self._is_at(old.node, old.address) and not self._is_at(new.node, old.address)
+
+    def _is_at(self, node: UUID, address: str) -> bool:
+        """Whether a node stands for a machine with this address."""
+        return any(not entry.port and address in entry.addresses for entry in self._by_node[node])
 
     def expire(self, now: float) -> None:
         """Forget the ports that were lost long ago."""

@@ -147,6 +147,21 @@ class OwnMachine:
         self._task.cancel()
 
     @property
+    def name(self) -> str:
+        """The current host name."""
+        return self._name
+
+    @property
+    def pins(self) -> tuple[str, ...]:
+        """The interfaces that the user chose; empty for all usable ones."""
+        return tuple(self._config.interfaces)
+
+    @property
+    def lan_hosts(self) -> list[str]:
+        """Those of `hosts` that are neither in a tunnel nor on a bridge for containers."""
+        return [own.host for own in self._stated if not (own.is_inner or own.is_tunnel)]
+
+    @property
     def permissions(self) -> Permissions:
         """This node's current permissions."""
         trust = self._config.trust

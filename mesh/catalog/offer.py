@@ -16,12 +16,14 @@ from covey.marks import asynchronous
 from covey.rate_limits import TokenBucket
 from covey.security.trust.permissions import Action, Permissions
 from covey.system.loops import check_loop, check_loop_to_close, running_loop, warn_from_finalizer
+from covey.timers import wait_event
 from covey.unexpected import keep_running, stop_task
 from covey.values import Value
 
 from ..services.dispatcher import ServiceDispatcher
 from ..services.server import Call, Serving
 from . import CHECK_INTERVAL, CHECK_TIMEOUT, wire
+from .advertiser import Advertiser, Listing, checked_service_type, instance_name, txt_properties
 from .checks import Check, Checker, CheckFailed, checked_check
 from .instance import checked_tags
 from .machine import OwnMachine
@@ -30,8 +32,7 @@ _log = get_logger(__name__)
 _MIN_INTERVAL = 0.1
 """The shortest `check_interval`, in seconds. Each check takes a connection or a process."""
 _THRESHOLD = 2
-"""Number of consecutive results needed to change the state. The first success and a conclusive failure count at once. A
-single timeout thus does not withdraw a healthy port, and a failure takes one more interval to show."""
+"""Default number of consecutive results that change the state. `_Health` has the exceptions, such as a timeout."""
 _REASON_LIMIT = (1 / 60, 5.0)
 """Rate per second and burst of new reasons that are logged and announced while a port stays down. A reason with a
 timestamp is new every time, and each announcement reaches all nodes."""
@@ -50,6 +51,9 @@ class OfferSettings(Value):
     check_tags: tuple[str, ...]
     check_interval: float
     check_timeout: float
+    check_failures: int | None
+    check_successes: int | None
+    advertise: str
 
     @property
     def key(self) -> tuple[str, str, int]:
@@ -75,6 +79,9 @@ def offer_settings(
     check_tags: str | Iterable[str] = (),
     check_interval: float = CHECK_INTERVAL,
     check_timeout: float = CHECK_TIMEOUT,
+    check_failures: int | None = None,
+    check_successes: int | None = None,
+    advertise: str | None = None,
 ) -> OfferSettings:
     """Validate the arguments of `Node.offer`. Raises OptionError with the name of the invalid one."""
     if isinstance(port, bool) or not isinstance(port, int) or not 0 < port < 65536:
@@ -97,9 +104,20 @@ def offer_settings(
         keys,
         check_interval,
         check_timeout,
+        _checked_threshold("check_failures", check_failures),
+        _checked_threshold("check_successes", check_successes),
+        checked_service_type(advertise),
     )
     settings.service(is_up=False)  # This raises if the service's name would be too long.
     return settings
+
+
+def _checked_threshold(name: str, count: int | None) -> int | None:
+    if count is None:
+        return None
+    if isinstance(count, bool) or not isinstance(count, int) or count < 1:
+        raise OptionError(name, f"must be a whole number of at least 1; got {count!r:.40}")
+    return count
 
 
 def require_permission(permissions: Permissions, service: str = "", tags: Iterable[str] = ()) -> None:
@@ -125,8 +143,14 @@ class OwnOffers:
 
     def _addresses_changed(self) -> None:
         for offer in self.active.values():
-            if offer._task is not None:
+            if offer._is_running:
                 offer._addresses_changed()
+
+    def update_listings(self, name: str) -> None:
+        """Update what mDNS announces for the ports of a name, whose instance names depend on each other."""
+        for offer in self.active.values():
+            if offer._settings.name == name:
+                offer._update_listing()
 
     def create(self, name: str, port: int, **options: Any) -> Offer:
         """Implement `Node.offer`."""
@@ -138,10 +162,14 @@ class OwnOffers:
         return settings
 
     async def close(self) -> None:
-        """Stop all checks."""
+        """Stop all checks and advertisements."""
         self.is_closed = True
-        for offer in list(self.active.values()):
+        offers = list(self.active.values())
+        for offer in offers:
+            offer._update_listing()
+        for offer in offers:
             await offer.stop_checks()
+            await offer._advertiser.wait_stopped()
 
 
 @asynchronous
@@ -177,6 +205,11 @@ class Offer:
         """The state at the last announcement; empty to force the next one."""
         self._serving: Serving | None = None
         self._task: asyncio.Task[None] | None = None
+        self._is_running = False
+        """Whether changes are announced: from the end of `__aenter__` until the checks stop."""
+        self._checked = asyncio.Event()
+        """Set when the first check has ended, or has been stopped."""
+        self._advertiser = Advertiser(offers.tasks)
         self._was_entered = False
         self._loop = running_loop()
 
@@ -196,14 +229,21 @@ class Offer:
         self.reconfigure(replace(self._settings, tags=checked_tags(tags)))
 
     def reconfigure(self, settings: OfferSettings) -> None:
-        """Change the tags and the check, but keep the state; the name, address and port must be the same."""
+        """Change the settings, but keep the state; the name, address and port must be the same."""
         kept = tuple(tag for tag in self._reported_tags if tag.partition("=")[0] in settings.check_tags)
         # This raises if the tags no longer fit into the service's name.
         replace(settings, tags=(*settings.tags, *kept)).service(is_up=False)
+        former = self._settings
         self._settings = self._offers.authorize(settings)
         self._reported_tags = kept
-        if self._task is not None:
-            self._announce()
+        if not self._is_running:
+            return
+        has_new_check = (settings.check, settings.check_timeout) != (former.check, former.check_timeout)
+        if has_new_check:
+            self._start_checks()  # The former check may hang until its timeout.
+        self._announce()
+        if settings.advertise != former.advertise:
+            self._offers.update_listings(settings.name)
 
     async def __aenter__(self) -> Self:
         """Check the port once, and offer it with that result.
@@ -212,6 +252,11 @@ class Offer:
             StateError: this node already offers the port under this name, or has left.
             OptionError: the node has the maximum number of services.
         """
+        await self._enter(patience=None)
+        return self
+
+    async def _enter(self, patience: float | None) -> None:
+        """Offer the port. If its first check takes more than `patience` seconds, it is down until that ends."""
         self._was_entered = True
         check_loop(self._loop)
         self._health = {}
@@ -222,21 +267,27 @@ class Offer:
         active[settings.key] = self
         try:
             await self._offers.machine.announce()
-            await self._check()
+            checked = asyncio.Event()
+            self._checked = checked
+            self._start_checks().add_done_callback(lambda _: checked.set())
+            await wait_event(checked, patience)
             if self._offers.is_closed:
                 raise StateError("the node has left the mesh")
+            if not self._health:
+                self._conclude("its first check is still running")
             twin = active.get((settings.name, "", settings.port))
-            if settings.address and twin and twin._task:
+            if settings.address and twin and twin._is_running:
                 twin._announced = ()  # Its service may have the name that this one needs.
                 twin._announce()
             self._announce()
         except BaseException:
             del active[settings.key]
             self._withdraw()
+            await self.stop_checks()
             raise
-        checking = keep_running("a health check", self._check_periodically)
-        self._task = self._offers.tasks.create_task(checking, name=f"health check of {settings.name}")
-        return self
+        self._is_running = True
+        if settings.advertise:
+            self._offers.update_listings(settings.name)
 
     async def __aexit__(self, *_: object) -> None:
         """Withdraw the port."""
@@ -245,10 +296,15 @@ class Offer:
         self.is_healthy = False
         self._withdraw()
         await self.stop_checks()
+        await self._advertiser.wait_stopped()
+        if self._settings.advertise:
+            self._offers.update_listings(self._settings.name)
 
     async def stop_checks(self) -> None:
         """Stop checking, and terminate any running check program."""
         check_loop_to_close(self._loop)
+        self._is_running = False
+        self._update_listing()
         task = self._task
         self._task = None
         if task is not None:
@@ -262,10 +318,24 @@ class Offer:
 
     # -- checks
 
+    def _start_checks(self) -> asyncio.Task[None]:
+        """Check now and then periodically, in place of any check that is running."""
+        if self._task is not None:
+            self._task.cancel()
+        checking = keep_running("a health check", self._check_periodically)
+        self._task = self._offers.tasks.create_task(checking, name=f"health check of {self._settings.name}")
+        return self._task
+
     async def _check_periodically(self) -> None:
         clock = asyncio.get_running_loop().time
         machine = self._offers.machine
         while True:
+            try:
+                await self._check()
+            finally:
+                self._checked.set()
+            if self._is_running:
+                self._announce()
             # All offers wake up together, so that they share one snapshot of the listening ports.
             interval = self._settings.check_interval
             due = clock() // interval * interval + interval
@@ -276,8 +346,6 @@ class Offer:
                     break
                 # Sleep in steps, so that a new interval or address applies soon.
                 await asyncio.sleep(min(left, CHECK_INTERVAL))
-            await self._check()
-            self._announce()
 
     @property
     def _hosts(self) -> tuple[str, ...]:
@@ -305,7 +373,7 @@ class Offer:
         # The machine's addresses may have changed meanwhile.
         self._health = {host: self._health.get(host) or _Health() for host in self._hosts}
         for host in self._health.keys() & hosts:
-            self._health[host].record(failures.get(host))
+            self._health[host].record(failures.get(host), self._settings)
         first_failure = next(iter(failures.values()), None)
         self._conclude(self.problem if first_failure is None else str(first_failure))
 
@@ -345,7 +413,7 @@ class Offer:
         self._health = {host: self._health.get(host) or _Health() for host in hosts}
         if self._settings.check == "none":
             for health in self._health.values():
-                health.record(None)
+                health.record(None, self._settings)
         self._conclude(self.problem or f"it has not been checked at {hosts[0]} yet")
         self._announce()
 
@@ -369,6 +437,10 @@ class Offer:
         return service, replace(details, at=mask)
 
     def _announce(self) -> None:
+        self._announce_in_mesh()
+        self._update_listing()
+
+    def _announce_in_mesh(self) -> None:
         """Announce the current state if it has changed, or if a new certificate has withdrawn the service."""
         machine = self._offers.machine
         serving = self._serving
@@ -394,6 +466,42 @@ class Offer:
         if self._serving is not None:
             self._offers.services.provider.withdraw(self._serving)
 
+    # -- mDNS
+
+    def _update_listing(self) -> None:
+        self._advertiser.update(self._listing())
+
+    def _listing(self) -> Listing | None:
+        """Return what mDNS should announce now."""
+        settings = self._settings
+        offers = self._offers
+        is_offered = self._is_running and self._serving is not None and self._serving.is_offered
+        if offers.is_closed or not (settings.advertise and self.is_healthy and is_offered):
+            return None
+        interfaces = self._advertised_interfaces()
+        if interfaces is None:
+            problem = f"it is up at {', '.join(self._passing)}, but at no LAN address of this machine"
+            self._advertiser.warn(settings.name, problem)
+            return None
+        others = (
+            other._settings for other in offers.active.values() if other._is_running and other is not self
+        )
+        has_namesake = any(
+            (other.name, other.advertise) == (settings.name, settings.advertise) for other in others
+        )
+        name = instance_name(settings.name, offers.machine.name, settings.port if has_namesake else None)
+        return Listing(name, settings.advertise, settings.port, interfaces, txt_properties(self.tags))
+
+    def _advertised_interfaces(self) -> tuple[str, ...] | None:
+        """Return where to advertise, without the addresses at which the port is down; None if none is left."""
+        machine = self._offers.machine
+        hosts = machine.lan_hosts
+        # A new address is assumed to work until its check, so that it does not interrupt the advertisement.
+        is_down_somewhere = any(host in self._health and self._health[host].is_down for host in hosts)
+        if self._settings.address or is_down_somewhere:
+            return tuple(host for host in hosts if host in self._passing) or None
+        return machine.pins
+
 
 class _Health:
     """The state of a port at one address."""
@@ -401,22 +509,39 @@ class _Health:
     def __init__(self) -> None:
         self.is_up = False
         self._was_up = False
+        self._was_checked = False
         self._streak = 0
         """Consecutive results that contradict the state."""
 
-    def record(self, failure: CheckFailed | None) -> None:
+    @property
+    def is_down(self) -> bool:
+        """Whether it has been checked, and is not up."""
+        return self._was_checked and not self.is_up
+
+    def record(self, failure: CheckFailed | None, settings: OfferSettings) -> None:
         """Record the result of a check, and change the state if it is confirmed."""
         has_passed = failure is None
+        threshold = self._threshold(failure, settings)
+        self._was_checked = True
         if has_passed == self.is_up:
             self._streak = 0
             return
         self._streak += 1
-        is_first_success = has_passed and not self._was_up
-        is_conclusive_failure = failure is not None and failure.is_conclusive
-        if is_first_success or is_conclusive_failure or self._streak >= _THRESHOLD:
+        if self._streak >= threshold:
             self.is_up = has_passed
             self._was_up = True
             self._streak = 0
+
+    def _threshold(self, failure: CheckFailed | None, settings: OfferSettings) -> int:
+        """Return how many consecutive results a change of state needs, if this is the last of them."""
+        if not self._was_checked:
+            return 1
+        if failure is None:
+            return settings.check_successes or (_THRESHOLD if self._was_up else 1)
+        if failure.is_conclusive:
+            return 1
+        # By default, waiting for a second timeout would keep a frozen server in DNS for too long.
+        return settings.check_failures or (1 if failure.is_timeout else _THRESHOLD)
 
 
 async def report_failure(offer: Offer, reason: str) -> None:

@@ -32,6 +32,9 @@ _OFFER_KEYS: Final = {
     "check_tags": tuple[str, ...],
     "check_interval": float,
     "check_timeout": float,
+    "check_failures": int,
+    "check_successes": int,
+    "advertise": str,
 }
 _EXAMPLES: Final = {
     "port": "port = 5432",
@@ -39,6 +42,9 @@ _EXAMPLES: Final = {
     "check_tags": 'check_tags = ["role"]',
     "check_interval": "check_interval = 10, in seconds",
     "check_timeout": "check_timeout = 2.5, in seconds",
+    "check_failures": "check_failures = 3",
+    "check_successes": "check_successes = 3",
+    "advertise": 'advertise = "_http._tcp"',
 }
 _LOOKALIKES = re.compile("[\u00a0\u2018\u2019\u201c-\u201e]")
 """No-break spaces and typographic quotes, which come from copying out of documents."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
@@ -27,6 +27,8 @@ POLL_INTERVAL = 0.5
 """Seconds between reads of the file. A change is applied once two reads agree, as an editor may still be writing."""
 _READS_PER_RETRY = 4
 """After a failure, the file is applied again at one in this many reads. The cause may pass without an edit."""
+_FIRST_CHECK_WAIT = 2.0
+"""Seconds for which a start or a reload waits for the first check of a port. That outlasts the default timeout."""
 
 
 class Configured:
@@ -157,22 +159,18 @@ class Configured:
 
     async def _apply(self, config: AgentConfig) -> None:
         node = self._node
-        tags = {*self._fixed.tags, *config.tags}
-        offers = {settings.key: settings for settings in (*config.offers, *self._fixed.offers)}
         others = len(node.own_services) - len(self._offers) - len(self._servings)
-        if others + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
-            limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
-            raise OptionError("config", f"an agent can have at most {limits}")
-        for tag in sorted(tags):
+        config = _combined(self._fixed, config, others)
+        for tag in config.tags:
             await node.join(tag)
-        for tag in set(self._applied.tags) - tags:
+        for tag in set(self._applied.tags) - set(config.tags):
             await node.leave(tag)
-        self._applied = AgentConfig(tuple(tags), tuple(offers.values()), config.programs)
+        self._applied = config
         self._programs |= config.programs  # A service that is removed needs its program until it is drained.
         removed = [self._servings.pop(name) for name in self._servings.keys() - config.programs.keys()]
         await asyncio.gather(*(serving.__aexit__() for serving in removed))
         self._programs = dict(config.programs)
-        await self._apply_offers(offers)
+        await self._apply_offers({settings.key: settings for settings in config.offers})
         for name in config.programs.keys() - self._servings.keys():
             self._servings[name] = await node.serve(name, self._handle, drain=self._drain).__aenter__()
 
@@ -181,19 +179,43 @@ class Configured:
         # A port that moves is withdrawn after its successor is offered, so that its name is never empty.
         has_room = len(self._node.own_services) + len(added) <= MAX_SERVICES
         moving = {settings.name for settings in added if has_room}
-        for key in [key for key in self._offers if key not in wanted and key[0] not in moving]:
-            await self._offers.pop(key).__aexit__()
+        await self._remove([key for key in self._offers if key not in wanted and key[0] not in moving])
         for key in self._offers.keys() & wanted.keys():
             self._offers[key].reconfigure(wanted[key])
         await asyncio.gather(*map(self._add, added))
-        for key in self._offers.keys() - wanted.keys():
-            await self._offers.pop(key).__aexit__()
+        await self._remove(self._offers.keys() - wanted.keys())
 
     async def _add(self, settings: OfferSettings) -> None:
-        self._offers[settings.key] = await self._node.offer(**settings.arguments()).__aenter__()
+        offer = self._node.offer(**settings.arguments())
+        await offer._enter(_FIRST_CHECK_WAIT)
+        self._offers[settings.key] = offer
+
+    async def _remove(self, keys: Collection[tuple[str, str, int]]) -> None:
+        await asyncio.gather(*(self._offers.pop(key).__aexit__() for key in keys))
 
     async def _handle(self, call: Call) -> bytes:
         return await self._answer(self._programs[call.service], call)
+
+
+def check_config(fixed: AgentConfig, file: str) -> None:
+    """Validate a file as an agent would at its start, except against a certificate.
+
+    Raises:
+        ConfigError: the file is invalid.
+        OptionError: with the command line, it exceeds the limits of a node.
+        ResourceError: it cannot be read.
+    """
+    _combined(fixed, parse_config(file, _read(file)))
+
+
+def _combined(fixed: AgentConfig, config: AgentConfig, other_services: int = 0) -> AgentConfig:
+    """Merge the command line and the file. Raises OptionError if they exceed the limits of a node."""
+    tags = {*fixed.tags, *config.tags}
+    offers = {settings.key: settings for settings in (*config.offers, *fixed.offers)}
+    if other_services + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
+        limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
+        raise OptionError("config", f"an agent can have at most {limits}")
+    return AgentConfig(tuple(sorted(tags)), tuple(offers.values()), config.programs)
 
 
 def _read(file: str) -> bytes:

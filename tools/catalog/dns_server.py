@@ -25,7 +25,7 @@ from covey.system.readers import socket_watcher
 from covey.system.servers import start_server, streams
 from covey.system.sockets import open_socket
 from covey.tools.listening import OpenPort, listening
-from covey.unexpected import contained
+from covey.unexpected import contained, keep_running, stop_task
 
 from .dns_zone import MAX_QUERY, Zone
 
@@ -35,13 +35,15 @@ QUERY_TIMEOUT = 10.0
 RATE = 100.0
 """Uncached queries per second, per source. This is above the handshake rate, as a resolver serves many clients."""
 _MAX_DATAGRAM_SIZE = 65_535
+_NAME_CHECK_INTERVAL = 1.0
+"""Seconds between searches for names that collide, while the catalog changes."""
 
 
 class DnsServer:
     """Answers queries for the duration of an `async with serving(...)` block.
 
     Args:
-        place: where to listen; the host `*` means all addresses.
+        places: where to listen; the host `*` means all addresses.
 
     Attributes:
         counters: answered queries, malformed messages, and queries and connections that exceeded a limit.
@@ -49,10 +51,10 @@ class DnsServer:
 
     _zone: Zone
 
-    def __init__(self, place: TcpAddress, domain: str, *, timeout: float = QUERY_TIMEOUT) -> None:
+    def __init__(self, places: Sequence[TcpAddress], domain: str, *, timeout: float = QUERY_TIMEOUT) -> None:
         self.domain = domain
         self.counters = {"dns_queries": 0, "dns_malformed": 0, "dns_refused": 0}
-        self._place = place
+        self._places = tuple(dict.fromkeys(places))
         self._timeout = timeout
         self._contained = contained("a DNS query")
         self._admission = Admission(burst=GLOBAL_BURST, rate=RATE)
@@ -61,22 +63,35 @@ class DnsServer:
         self._tasks: set[asyncio.Task[None]] = set()
 
     @asynccontextmanager
-    async def serving(self, catalog: Catalog, interfaces: Sequence[str] = ()) -> AsyncIterator[TcpAddress]:
-        """Listen, and yield the address with the actual port. `interfaces` restricts the host `*`.
+    async def serving(
+        self, catalog: Catalog, interfaces: Sequence[str] = ()
+    ) -> AsyncIterator[list[TcpAddress]]:
+        """Listen, and yield the addresses with their actual ports. `interfaces` restricts the host `*`.
 
         Raises:
             ResourceError: the port is in use, or the address is not this machine's.
         """
         self._zone = Zone(catalog, self.domain)
-        host = self._place.host
-        port = self._place.port
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._close)
-            if host == "*":
-                port = await stack.enter_async_context(listening(self._listen, interfaces, port))
-            else:
-                port = (await self._listen(host, port)).port
-            yield TcpAddress(host, port)
+            places = []
+            for place in self._places:
+                if place.host == "*":
+                    port = await stack.enter_async_context(listening(self._listen, interfaces, place.port))
+                else:
+                    port = (await self._listen(place.host, place.port)).port
+                places.append(TcpAddress(place.host, port))
+            checking = keep_running("the names in DNS", lambda: self._check_names(catalog))
+            stack.push_async_callback(stop_task, asyncio.create_task(checking, name="the names in DNS"))
+            yield places
+
+    async def _check_names(self, catalog: Catalog) -> None:
+        version = None
+        while True:
+            if version != catalog.version:
+                version = catalog.version
+                self._zone.warn_of_shadowed_ports()
+            await asyncio.sleep(_NAME_CHECK_INTERVAL)
 
     async def _listen(self, host: str | None, port: int) -> OpenPort:
         try:

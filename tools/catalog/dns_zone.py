@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from struct import pack
 
@@ -43,7 +44,11 @@ _ENTRY_SIZE = 1024
 _RECORD_SIZE = 128
 _MAX_ROTATIONS = 32
 """Maximum number of round-robin orderings of a name's addresses. Most clients use the first address."""
-_MAX_RENAMED = 1024
+_MAX_LOGGED = 1024
+_SHADOWED = (
+    "the machine %s hides the port of that name in DNS, so %s does not lead to the port on %s;"
+    " rename the machine or the offer, or use SRV records"
+)
 _COOKIE = b"\x00\x0c\x00\x0a\x00\x08"
 """The start of an EDNS record's data if it has only a client cookie of 8 bytes (RFC 7873)."""
 _TRANSFERS = (rdatatype.AXFR, rdatatype.IXFR)
@@ -93,8 +98,10 @@ class Zone:
         self._soa += pack("!5I", 1, 60, 60, 60, TTL)  # serial, refresh, retry, expire, minimum
         self._denial = dns_wire.record(name_data(domain), rdatatype.SOA, self._soa)
         self._views = Views(catalog.networks)
-        self._renamed: BoundedTable[str, None] = BoundedTable(_MAX_RENAMED)
+        self._renamed: BoundedTable[str, None] = BoundedTable(_MAX_LOGGED)
         """The tags whose unusual label has been logged."""
+        self._shadowed: BoundedTable[str, None] = BoundedTable(_MAX_LOGGED)
+        """The ports that were logged as hidden by a machine's name."""
         self._cache: dict[_Key, _CacheEntry] = {}
         self._cache_size = 0
 
@@ -131,6 +138,17 @@ class Zone:
         elif not admit():
             return b""
         return self._build(wire, key, entry)
+
+    def warn_of_shadowed_ports(self) -> None:
+        """Log once for each machine whose name hides the ports of other machines."""
+        machines = Counter(machine.machine for machine in healthy(self._catalog.index.named("")))
+        for name, count in machines.items():
+            if count > 1 or name in self._shadowed:
+                continue  # A name that several machines have leads to the ports.
+            other = next((port.machine for port in self._ports(name) if port.machine != name), None)
+            if other is not None:
+                self._shadowed[name] = None
+                _log.warning(_SHADOWED, name, f"{name}.{self.domain}", other)
 
     def _build(self, wire: bytes, key: _Key, entry: _CacheEntry | None) -> bytes | None:
         """Parse a query, and return and cache its response."""
@@ -187,6 +205,8 @@ class Zone:
         match labels:
             case () if kind == rdatatype.SOA:
                 return Result(rcode.NOERROR, kind, (self._soa,))
+            case () if kind == rdatatype.NS:
+                return Result(rcode.NOERROR, kind, (name_data(f"{SELF}.{self.domain}"),))
             case () | ("_tcp" | "_udp" | "addr" | "tag",):
                 return Result(rcode.NOERROR)  # NXDOMAIN would deny all names below it, too (RFC 8020).
             case (label, "addr"):

@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from covey.errors import OptionError
+from covey.errors import OptionError, ResourceError, UsageError
 from covey.logs import get_logger
 from covey.mesh.catalog.offer import OfferSettings, offer_settings
 from covey.mesh.config import checked_group
 from covey.mesh.headers import HEADER_MQTT
 from covey.tools.calls import drain_option
 from covey.tools.catalog.config_file import AgentConfig
-from covey.tools.catalog.configured import Configured
+from covey.tools.catalog.configured import Configured, check_config
 from covey.tools.catalog.domain import domain_of
 from covey.tools.commands.mqtt import PORT, TLS_PORT, access_options
 from covey.tools.commands.serve import run as run_program
@@ -78,12 +78,19 @@ _log = get_logger(__name__)
     help="A TOML file with tags, offers with their checks, and services. A change or SIGHUP reloads it.",
 )
 @click.option(
+    "--check-config",
+    "only_checks",
+    is_flag=True,
+    help="Only validate the --config file, without joining a mesh. The exit status is 2 if it is invalid.",
+)
+@click.option(
     "--dns",
+    multiple=True,
     metavar="[ADDRESS:]PORT",
     envvar="COVEY_DNS",
     show_envvar=True,
-    help="Answer DNS queries for offered ports and for machines. Without ADDRESS, only this machine is served."
-    " Needs covey[agent].",
+    help="Answer DNS queries for offered ports and for machines; repeatable. Without ADDRESS, only this machine is"
+    " served. Needs covey[agent].",
 )
 @click.option(
     "--dns-domain", metavar="DOMAIN", help="With --dns: the domain of all names. Default: MESH.internal."
@@ -138,6 +145,7 @@ def command(
     file: str | None,
     drain: float,
     *,
+    only_checks: bool,
     as_json: bool,
     **given: Any,
 ) -> int:
@@ -155,9 +163,12 @@ def command(
     servers = _ServerOptions(**given)
     servers.check()
     fixed = AgentConfig(tuple(map(checked_group, groups)), tuple(map(_parse_offer, offers)))
+    if only_checks:
+        _check_file(fixed, file)
+        return 0
     mqtt = {HEADER_MQTT: str(PORT)} if servers.mqtt else {}
     node = open_node(options, headers=machine_headers(options) | mqtt)
-    dns = None if servers.dns is None else _dns_server(node.mesh, servers)
+    dns = _dns_server(node.mesh, servers) if servers.dns else None
     report = choose_report(as_json=as_json)
     tipc = tipc_status()
     # Programs that the agent starts must not report to it.
@@ -175,13 +186,17 @@ def command(
             if file is not None:
                 stack.enter_context(on_hangup(configured.request_reload))
             if dns is not None:
-                place = await stack.enter_async_context(dns.serving(catalog_of(node), options.interfaces))
-                doctor = f"covey doctor --dns {shlex.quote(str(place))} --dns-domain {dns.domain}"
-                write_notice(f"answering DNS for {dns.domain} at {place}; `{doctor}` checks the resolver")
+                places = await stack.enter_async_context(dns.serving(catalog_of(node), options.interfaces))
+                doctor = f"covey doctor --dns {shlex.quote(str(places[0]))} --dns-domain {dns.domain}"
+                where = " and ".join(map(str, places))
+                write_notice(f"answering DNS for {dns.domain} at {where}; `{doctor}` checks the resolver")
             broker = None
             if servers.mqtt or servers.api:
                 broker = await _start_broker(stack, node, options, servers, tls, page, drain=drain)
             if page is not None:
+                catalog_of(
+                    node
+                )  # Only a running catalog notices a port that is lost before the first request.
                 url = await stack.enter_async_context(page)
                 if tls is not None:
                     write_notice(f"the page's port also accepts HTTPS; {tls.description}")
@@ -194,6 +209,17 @@ def command(
         return 0
 
     return run_daemon(run)
+
+
+def _check_file(fixed: AgentConfig, file: str | None) -> None:
+    """Implement --check-config. Raises UsageError if the file is invalid or cannot be read."""
+    if file is None:
+        raise OptionError("check-config", "needs --config FILE")
+    try:
+        check_config(fixed, file)
+    except ResourceError as error:
+        raise UsageError(str(error)) from None
+    write_notice(f"{file} is valid")
 
 
 def _parse_offer(text: str) -> OfferSettings:
@@ -210,7 +236,7 @@ def _parse_offer(text: str) -> OfferSettings:
 class _ServerOptions(Value):
     """The options for DNS, the page, the HTTP API and the MQTT broker."""
 
-    dns: str | None
+    dns: tuple[str, ...]
     dns_domain: str | None
     http: str | None
     show_values: bool
@@ -400,7 +426,7 @@ def _dns_server(mesh: str, servers: _ServerOptions) -> DnsServer:
         from covey.tools.catalog.dns_server import DnsServer
     except ModuleNotFoundError:
         raise OptionError("dns", "needs dnspython: pip install 'covey[agent]'") from None
-    return DnsServer(where_to_serve(servers.dns or ""), domain_of(mesh, servers.dns_domain))
+    return DnsServer([where_to_serve(place) for place in servers.dns], domain_of(mesh, servers.dns_domain))
 
 
 def _status_page(

@@ -75,7 +75,8 @@ def command(
     if answers:
         return run_daemon(lambda: _answer(options, ours))
     findings: list[Finding] = []
-    dns_server = where_to_serve(dns or str(DNS_PORT))
+    # The agent's COVEY_DNS may list several addresses.
+    dns_server = where_to_serve(next(iter((dns or "").split()), str(DNS_PORT)))
     domain = domain_of(ours.mesh, dns_domain)
 
     async def examine() -> int:

@@ -225,7 +225,10 @@ def _shortage(node: Node, name: str | None, tags: Sequence[str], found: int, cou
 async def follow_changes(
     node: Node, name: str, tags: Sequence[str], program: Sequence[str], timeout: float = PROGRAM_TIMEOUT
 ) -> None:
-    """Report the whole list after each change. Changes while the program runs are reported together afterwards."""
+    """Report the whole list after each change.
+
+    Changes while the program runs are reported together afterwards, and so are those of a run that failed.
+    """
     before: dict[tuple[str, str], Instance] = {}
     async with LineWriter() as output:
         async for instances in node.follow(name, tags=tags):
@@ -235,20 +238,21 @@ async def follow_changes(
                 "added": [instance_fields(instance) for key, instance in now.items() if key not in before],
                 "removed": [instance_fields(instance) for key, instance in before.items() if key not in now],
             }
-            before = now
-            if program:
-                await _run(program, json.dumps(change).encode() + b"\n", timeout)
-            else:
+            if not program:
                 await output.write(json_line(change))
+            elif failure := await _run(program, json.dumps(change).encode() + b"\n", timeout):
+                write_notice(f"{failure}; it does not run again until the next change")
+                continue
+            before = now
 
 
-async def _run(program: Sequence[str], data: bytes, timeout: float) -> None:
+async def _run(program: Sequence[str], data: bytes, timeout: float) -> str:
+    """Run the program, and return how it failed; empty if it succeeded."""
     try:
         async with timers.timeout(timeout), running(program, stdin=PIPE) as process:
             await process.communicate(data)
-        if process.returncode:
-            write_notice(f"{program[0]} ended with status {process.returncode}")
     except TimeoutError:
-        write_notice(f"{program[0]} was killed after {timeout:g} s")
+        return f"{program[0]} was killed after {timeout:g} s"
     except OSError as error:
-        write_notice(f"cannot run {program[0]}: {error.strerror}")
+        return f"cannot run {program[0]}: {error.strerror}"
+    return f"{program[0]} ended with status {process.returncode}" if process.returncode else ""

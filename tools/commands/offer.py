@@ -67,6 +67,24 @@ _SECONDS: dict[str, Any] = {"type": TimeRange(min=0), "show_default": True, "met
 @click.option("--check-interval", default=CHECK_INTERVAL, help="Time between checks.", **_SECONDS)
 @click.option("--check-timeout", default=CHECK_TIMEOUT, help="Time after which a check fails.", **_SECONDS)
 @click.option(
+    "--check-failures",
+    type=click.IntRange(min=1),
+    metavar="COUNT",
+    help="Failed checks in a row that take the port down. Default: 2, or 1 timeout. A closed port is down at once.",
+)
+@click.option(
+    "--check-successes",
+    type=click.IntRange(min=1),
+    metavar="COUNT",
+    help="Passed checks in a row that bring the port back. Default: 2.",
+)
+@click.option(
+    "--advertise",
+    metavar="TYPE",
+    help="Also announce the port by mDNS while it is up, as a service of this type, such as _http._tcp. Anybody on"
+    " the link can read its name and tags.",
+)
+@click.option(
     "--drain", default=3.0, help="Time between withdrawing the port and stopping COMMAND.", **_SECONDS
 )
 def command(

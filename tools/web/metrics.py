@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from covey.mesh.catalog.instance import Instance
 from covey.mesh.node import Node
 from covey.mesh.peer import Liveness
 from covey.version import __version__
@@ -71,6 +72,7 @@ class _NodeCollector(Collector):
         for state in (Liveness.ALIVE, Liveness.EVASIVE):
             peers.add_metric((state.value,), states[state])
         yield peers
+        yield _ports(node.instances())
         meaning = "Subscribers that receive this node's topics by multicast."
         yield GaugeMetricFamily("covey_multicast_subscribers", meaning, value=counters.multicast_subscribers)
         for name, meaning in COUNTERS.items():
@@ -84,6 +86,22 @@ class _NodeCollector(Collector):
         for labelled, count in counters.refusals.items():
             refusals.add_metric(labelled, count)
         yield refusals
+
+
+def _ports(instances: Iterable[Instance]) -> Metric:
+    """Return the health of the offered ports. That of a hidden one is unknown here."""
+    series: dict[tuple[str, str, str], bool] = {}
+    for instance in instances:
+        if instance.state == "hidden":
+            continue
+        labels = instance.name, instance.machine, str(instance.port)
+        # Ports that differ only in their address share a series, which must not conceal a failure.
+        series[labels] = series.get(labels, True) and instance.state in ("up", "silent")
+    meaning = "1 if an offered port is healthy, 0 if it is down or lost."
+    gauge = GaugeMetricFamily("covey_port_up", meaning, labels=("name", "machine", "port"))
+    for labels, is_up in series.items():
+        gauge.add_metric(labels, int(is_up))
+    return gauge
 
 
 def registry_of(node: Node, dns_counters: Mapping[str, int]) -> CollectorRegistry:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import NamedTuple
+from uuid import UUID
 
 from covey.mesh.events import Entered, Exited, Refused, Shout, Whisper
+from covey.mesh.headers import HEADER_HOST
 from covey.mesh.node import Node
 from covey.mesh.peer import Peer
 from covey.tools.catalog.formats import instance_fields
@@ -21,6 +24,8 @@ _MAX_EVENTS = 200
 """Number of latest events to keep for the page."""
 _LOST_PEER_TTL = 600.0
 """Seconds for which the page shows a lost node."""
+_DEFAULT_NAME = re.compile(r"(.+-(?:agent|offer))-\d+")
+"""Host name, command and process id."""
 
 
 class _LostPeer(NamedTuple):
@@ -53,6 +58,8 @@ class Status:
         self._numbers = count()
         self._recent: deque[tuple[str, Mapping[str, object]]] = deque(maxlen=_MAX_EVENTS)
         self._lost: dict[str, _LostPeer] = {}
+        self._newcomers: dict[UUID, tuple[str, float]] = {}
+        """The lasting name and time of entry of each peer that has not taken the place of a lost one."""
         self._refused: dict[tuple[str, str, str], tuple[int, float]] = {}
         """The count and latest time of each kind of refusal."""
 
@@ -64,11 +71,34 @@ class Status:
             now = time.time()
             self._recent.appendleft((str(next(self._numbers)), event_fields(event, now)))
             if isinstance(event, Entered):
-                self._lost.pop(event.peer.name, None)
-            elif isinstance(event, Exited) and event.reason not in ORDERLY:
-                self._lost[event.peer.name] = _LostPeer(event.peer, event.reason, now)
+                self._note_entry(event.peer, now)
+            elif isinstance(event, Exited):
+                self._note_exit(event.peer, event.reason, now)
             elif isinstance(event, Refused):
                 self._update_refusals()  # The time of a refusal is when its count is seen to change.
+
+    def _note_entry(self, peer: Peer, now: float) -> None:
+        """Forget the lost node that a peer is, or replaces."""
+        if self._lost.pop(peer.name, None) is not None:
+            return
+        name = _lasting_name(peer)
+        for lost, _ in reversed(self.lost()):
+            if _lasting_name(lost) == name:
+                del self._lost[lost.name]
+                return
+        self._newcomers[peer.uuid] = name, now
+
+    def _note_exit(self, peer: Peer, reason: str, now: float) -> None:
+        """Remember a lost node, unless it was restarted before its loss was noticed."""
+        self._newcomers.pop(peer.uuid, None)
+        if reason in ORDERLY:
+            return
+        name = _lasting_name(peer)
+        for uuid, (other_name, entered_at) in self._newcomers.items():
+            if other_name == name and entered_at > peer.last_seen:
+                del self._newcomers[uuid]
+                return
+        self._lost[peer.name] = _LostPeer(peer, reason, now)
 
     @property
     def events(self) -> Mapping[str, Mapping[str, object]]:
@@ -133,3 +163,9 @@ class Status:
             "refusals": self.refusals(),
             "events": [event for _, event in self._recent],
         }
+
+
+def _lasting_name(peer: Peer) -> str:
+    """Return the part of a node's name that outlasts a restart: for an agent or an offer, all but the process id."""
+    match = _DEFAULT_NAME.fullmatch(peer.name)
+    return match[1] if match and HEADER_HOST in peer.headers else peer.name

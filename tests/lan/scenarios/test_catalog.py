@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import missing
+from tests.lan.avahi import avahi_browse, start_avahi
 from tests.lan.behind_nat import two_sites
 from tests.tools.cli import covey_command
 from tests.waiting import until
@@ -277,6 +278,77 @@ async def test_a_crashed_server_stays_a_target_but_a_stopped_one_does_not(lan):
     await until(lambda: targets(h2="lost"), **SLOWLY)
     (offer,) = json.loads((await get(monitor, 8670, "/status.json"))[1])["offers"]
     assert offer["reason"].endswith("was ended by SIGKILL")
+
+
+async def test_the_alert_rules_report_a_failing_port_and_a_missing_machine(lan, tmp_path):
+    require("promtool")
+    (host,) = lan(hosts=1).hosts
+    labels = {"machine": "db1", "name": "postgres", "port": "5432"}
+    down = {"exp_labels": labels, "exp_annotations": {"summary": "postgres on db1 (port 5432) is down"}}
+    away = {"exp_labels": {"machine": "db1"}, "exp_annotations": {"summary": "db1 is missing"}}
+    # A brief failure and a brief absence are followed by lasting ones.
+    series = {
+        "series": 'covey_port_up{machine="db1",name="postgres",port="5432"}',
+        "values": "1 0 1 stale 1 0x9 stale",
+    }
+    expected = {
+        "PortDown": {1: [], 2: [], 7: [down], 16: []},
+        "MachineMissing": {3: [], 4: [], 14: [], 18: [away], 600: [away]},
+    }
+    checks = [
+        {"eval_time": f"{minute}m", "alertname": name, "exp_alerts": alerts}
+        for name, timeline in expected.items()
+        for minute, alerts in timeline.items()
+    ]
+    test = {"interval": "1m", "input_series": [series], "alert_rule_test": checks}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["covey-alerts.yml"], "tests": [test]}))
+    await run(host, "promtool check config prometheus.yml")
+    await run(host, "promtool test rules test.yml")
+
+
+async def test_avahi_shows_an_advertised_port_while_it_is_up(lan, tmp_path):
+    server, phone = lan(hosts=2).hosts
+    start_avahi(phone)
+    browser = await avahi_browse(phone, "_http._tcp")
+    healthy = tmp_path / "healthy"
+    healthy.touch()
+
+    def configure(tag, *ports):
+        table = (
+            f'advertise = "_http._tcp"\ntags = ["{tag}"]\ncheck = ["cat", "healthy"]\ncheck_timeout = 60\n'
+        )
+        (tmp_path / "web.toml").write_text(
+            "".join(f"[[offer.web]]\nport = {port}\n{table}" for port in ports)
+        )
+
+    async def lists(*patterns):
+        await prints(phone, "avahi-browse --parsable --resolve --terminate _http._tcp", *patterns)
+
+    configure("path=/a", 80)
+    agent = await start(server, "covey agent --config web.toml --tag private")
+    instance = r"eth0;IPv4;web\032on\032h1;"
+    assert (await browser.read_until(f"=;{instance}")).endswith(f';{server.address};80;"path=/a"')
+    healthy.unlink()
+    await browser.read_until(f"-;{instance}")
+    healthy.touch()
+    await browser.read_until(f"=;{instance}")
+    configure("path=/b", 80)
+    await lists(r'h1;.*;80;"path=/b"$')
+    configure("path=/b", 80, 81)
+    await browser.read_until(f"-;{instance}")
+    await lists(r"h1\\032\\04080\\041;.*;80;", r"h1\\032\\04081\\041;.*;81;")
+    agent.terminate()
+    await browser.read_until(r"-;eth0;IPv4;web\032on\032h1\032\04081")
+    assert await agent.wait() == 0
+
+
+async def test_a_port_is_advertised_only_where_it_is_up(lan):
+    server, phone = lan(hosts=2).hosts
+    server.shell("ip address add 10.77.0.99/24 dev eth0")
+    await start(server, f"{sys.executable} -m http.server --bind 10.77.0.99 8080")
+    await start(server, "covey offer web 8080 --advertise _http._tcp")
+    found = json.loads(await prints(phone, "covey browse _http._tcp --json", "web on h1"))
+    assert found["addresses"] == ["10.77.0.99"]
 
 
 async def test_nothing_is_denied_while_a_seed_has_never_answered(lan):

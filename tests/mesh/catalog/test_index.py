@@ -60,3 +60,33 @@ def test_lost_ports_are_bounded():
     for number in range(MAX_LOST + 10):
         lose(index, A, [web(A, port=number + 1)])
     assert len(index.ports()) == MAX_LOST
+
+
+def agent(node, address, machine_id="1"):
+    machine = Instance("", "attic", address, 0, "up", (), node, (address,))
+    return [replace(entry, machine_id=machine_id) for entry in (machine, web(node, address=address))]
+
+
+def states(index):
+    return [(port.address, port.state) for port in index.ports()]
+
+
+def test_a_machine_with_a_new_address_leaves_no_lost_port():
+    index = InstanceIndex()
+    lose(index, A, agent(A, "10.0.0.1"))
+    index.update(B, agent(B, "10.0.0.2", "rebooted"))
+    assert states(index) == [("10.0.0.2", "up")]
+    index.update(A, agent(A, "10.0.0.3", "rebooted"))
+    lose(index, B, agent(B, "10.0.0.2", "rebooted"))  # Its successor was there before the loss was noticed.
+    assert states(index) == [("10.0.0.3", "up")]
+
+
+def test_a_port_stays_lost_beside_that_of_a_namesake_or_of_another_device():
+    for machine_id, address in (("2", "10.0.0.2"), ("1", "10.0.0.1")):
+        index = InstanceIndex()
+        machine, port = agent(B, address, machine_id)
+        other = replace(port, address="10.0.0.2", addresses=("10.0.0.2",))
+        index.update(B, [machine, other])
+        lose(index, A, agent(A, "10.0.0.1"))
+        index.update(B, [machine, replace(other, state="down")])
+        assert states(index) == [("10.0.0.1", "lost"), ("10.0.0.2", "down")]

@@ -126,22 +126,36 @@ async def test_a_server_at_another_address_is_down_with_an_explanation(node, che
 
 
 @pytest.mark.integration
-async def test_one_odd_result_does_not_change_the_state(node, monkeypatch):
-    results, states = iter("+-+--+-++!"), []
+@pytest.mark.parametrize(
+    ("options", "script", "expected"),
+    [
+        ({}, "+-+--+-++!", "uuuuddddud"),
+        ({}, "-+t++", "duddu"),
+        ({"check_failures": 3}, "+tt+t-t++", "uuuuuuddu"),
+        ({"check_failures": 1, "check_successes": 1}, "+-+", "udu"),
+        ({"check_failures": 3, "check_successes": 3}, "+!++-+++", "uddddddu"),
+        ({"check_successes": 3}, "-+++", "dddu"),
+    ],
+    ids=str,
+)
+async def test_the_state_changes_after_enough_results_in_a_row(node, monkeypatch, options, script, expected):
+    """In a script, `+` passes, `-` fails, `t` times out, and `!` finds the port closed."""
+    results, states = iter(script), []
 
     async def run(_checker, _check, hosts, *_, **__):
         if states or offers:
             states.append(offers[0].is_healthy)
         if (result := next(results, "!")) != "+":
-            return dict.fromkeys(hosts, CheckFailed("ill", is_conclusive=result == "!")), ""
+            failure = CheckFailed("ill", is_conclusive=result == "!", is_timeout=result == "t")
+            return dict.fromkeys(hosts, failure), ""
         return {}, ""
 
     monkeypatch.setattr(Checker, "run", run)
     offers = []
-    async with node.offer("web", 80, **FAST) as offer:
+    async with node.offer("web", 80, **FAST, **options) as offer:
         offers.append(offer)
-        await until(lambda: len(states) >= 10)
-    assert "".join("u" if is_up else "d" for is_up in states[:10]) == "uuuuddddud"
+        await until(lambda: len(states) >= len(script))
+    assert "".join("u" if is_up else "d" for is_up in states[: len(script)]) == expected
 
 
 @pytest.mark.integration
@@ -192,6 +206,10 @@ async def test_a_check_that_hangs_is_killed(node, tmp_path):
         {"check": []},
         {"check_tags": ["role"]},
         {"check_interval": 0},
+        {"check_failures": 0},
+        {"check_successes": 1.5},
+        {"advertise": "http"},
+        {"advertise": True},
         {"check_timeout": float("nan")},
     ],
     ids=str,
@@ -253,3 +271,9 @@ async def test_a_program_may_leave_a_background_process(redirection):
     problem, pid = await check_once(("sh", "-c", f"sleep 600 {redirection} & echo $!"))
     assert problem == ""
     os.kill(int(pid), signal.SIGKILL)
+
+
+@pytest.mark.integration
+async def test_a_port_of_another_device_is_not_advertised_as_this_machine(node, caplog):
+    async with node.offer("nas", 80, address="192.0.2.7", check="none", advertise="_http._tcp"):
+        assert "cannot advertise nas: it is up at 192.0.2.7, but at no LAN address" in caplog.text

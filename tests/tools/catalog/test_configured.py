@@ -78,3 +78,17 @@ async def test_tags_and_services_return_with_their_permission(tmp_path, loopback
         await until(lambda: not (node.groups or node.own_services))
         ca.certify("db1", Permissions())
         await until(lambda: (node.groups, node.own_services) == before)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="it needs a shell")
+async def test_a_hanging_check_holds_up_neither_the_start_nor_a_reload(tmp_path, loopback):
+    file, gate = tmp_path / "agent.toml", tmp_path / "gate"
+    script = f"until [ -e {gate} ]; do sleep 0.1; done"
+    slow = f'offer.a = {{port = 1, check_timeout = 600, check = ["sh", "-c", "{script}"]}}'
+    file.write_text(f'{slow}\noffer.b = {{port = 2, check_timeout = 600, check = ["sleep", "600"]}}')
+    async with Node(interface=loopback) as node, Configured(node, FIXED, str(file), print, interval=0.01):
+        assert [port.reason for port in node.instances()] == ["its first check is still running"] * 2 + [""]
+        gate.touch()
+        await until(lambda: "port://a 1 up" in node.own_services)
+        file.write_text('offer.b = {port = 2, check = "none"}')
+        await until(lambda: node.own_services == {"port://b 2 up", "port://ssh 22 up"})

@@ -30,8 +30,8 @@ def never_blocks():
 
 @pytest.fixture
 async def served():
-    server = DnsServer(where_to_serve(str(free_port())), "lab.internal", timeout=600)
-    async with server.serving(CATALOG) as place:
+    server = DnsServer([where_to_serve(str(free_port()))], "lab.internal", timeout=600)
+    async with server.serving(CATALOG) as (place,):
         yield server, (place.host, place.port)
 
 
@@ -89,7 +89,9 @@ async def test_idle_connections_cannot_lock_others_out(served):
 
 
 async def test_an_idle_connection_is_closed():
-    async with DnsServer(TcpAddress("127.0.0.1", free_port()), "x", timeout=0.01).serving(CATALOG) as place:
+    async with DnsServer([TcpAddress("127.0.0.1", free_port())], "x", timeout=0.01).serving(CATALOG) as (
+        place,
+    ):
         reader, writer = await asyncio.open_connection(place.host, place.port)
         assert await reader.read() == b""
         writer.close()
@@ -97,4 +99,26 @@ async def test_an_idle_connection_is_closed():
 
 async def test_a_port_in_use_is_reported(served):
     with pytest.raises(ResourceError, match="DNS port"):
-        await DnsServer(TcpAddress(*served[1]), "x").serving(CATALOG).__aenter__()
+        await DnsServer([TcpAddress(*served[1])], "x").serving(CATALOG).__aenter__()
+
+
+async def test_it_listens_on_several_addresses():
+    first, second = (TcpAddress("127.0.0.1", free_port()) for _ in range(2))
+    async with DnsServer([first, second, first], "lab.internal").serving(CATALOG) as places:
+        assert places == [first, second]
+        for place in places:
+            assert await is_answered((place.host, place.port))
+
+
+async def test_a_machine_that_hides_the_port_of_another_is_logged(caplog):
+    machines = [instance("", "10.0.0.1", machine="redis"), instance("", "10.0.0.3", machine="web")]
+    ports = [
+        instance("redis", "10.0.0.2", 6379, machine="redis2"),
+        instance("web", "10.0.0.3", 80, machine="web"),
+    ]
+    server = DnsServer([where_to_serve(str(free_port()))], "lab.internal")
+    async with server.serving(FakeCatalog(*machines, *ports)):
+        await until(lambda: caplog.messages)
+        server._zone.warn_of_shadowed_ports()
+    (warning,) = caplog.messages
+    assert "redis.lab.internal does not lead to the port on redis2" in warning

@@ -59,6 +59,7 @@ def summary(response):
         ("GPU_a100.tag", "A", ["NOERROR", "10.0.0.1"]),
         ("10-0-0-1.addr", "A", ["NOERROR", "10.0.0.1"]),
         (V6_TARGET, "AAAA", ["NOERROR", "fd00::2"]),
+        ("lab.internal.", "NS", ["NOERROR", "self.addr.lab.internal."]),
         ("self.addr", "ANY", ["NOERROR", "10.0.0.99"]),
         ("gpu-a100.tag", "A", ["NOERROR", "10.0.0.1"]),
         ("1.0.0.10.in-addr.arpa.", "PTR", ["NOERROR", "attic.lab.internal."]),
@@ -68,6 +69,7 @@ def summary(response):
         # These names exist, but have no such record.
         *[(name, "A", ["NOERROR"]) for name in ("web", "barn", "tag", "_tcp", "_db._tcp", "lab.internal.")],
         ("db", "MX", ["NOERROR"]),
+        ("db", "NS", ["NOERROR"]),
         *[
             (name, "A", ["NXDOMAIN"])
             for name in ("mail", "role-replica.db", "x.tag", "8-8-8-8.addr", "_._tcp")

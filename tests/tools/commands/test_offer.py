@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
 import sys
 from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
+from covey.tools.commands.find import follow_changes
 from covey.tools.main import run
 from tests.lan.forking import python_process
+from tests.tools.catalog.fakes import instance
 from tests.tools.cli import covey_command, covey_environment, run_covey
 
 
@@ -22,6 +26,9 @@ from tests.tools.cli import covey_command, covey_environment, run_covey
         ("offer web 80 --check ./script", "use --check-command"),
         ("offer web 80 -- no-such-program", "'no-such-program' was not found"),
         ("offer web 80 --address nas.local", "IP address"),
+        ("offer web 80 --advertise http", "must look like _http._tcp"),
+        ("offer web 80 --check-failures 0", "--check-failures"),
+        ("agent --check-config", "needs --config"),
         ("find web --offers", "without NAME"),
         ("find web db", "needs --follow"),
         ("find web --follow --count 2", "--follow always reports JSON"),
@@ -123,3 +130,42 @@ async def test_a_script_that_fails_leaves_no_server_behind(loopback, tmp_path):
         await offer.stdout.readuntil(b"got SIGTERM")
         (tmp_path / "done").touch()
         assert await offer.wait() == 3
+
+
+@pytest.mark.parametrize(
+    ("text", "status", "message"),
+    [
+        (
+            '[offer.web]\nport = 80\ncheck_failures = 3\ncheck_successes = 1\nadvertise = "_http._tcp"',
+            0,
+            "is valid",
+        ),
+        ("[offer.web]\nport = 80\nadvertise = true", 2, "line 3: offer.web.advertise"),
+        ("[offer.web]\nport = 80\ncheck_failures = 0", 2, "line 3: offer.web.check_failures"),
+        ("".join(f"offer.w{port}.port = {port}\n" for port in range(1, 300)), 2, "at most 256"),
+        (None, 2, "No such file"),
+    ],
+    ids=["valid", "type", "value", "too many", "missing"],
+)
+def test_a_file_is_checked_without_a_node_or_its_secret(text, status, message, tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("COVEY_TRUST", "secret")
+    file = tmp_path / "agent.toml"
+    if text is not None:
+        file.write_text(text)
+    assert run(["agent", "--config", str(file), "--check-config"]) == status
+    assert message in capsys.readouterr().err
+
+
+@pytest.mark.integration
+async def test_the_run_after_a_failed_one_includes_the_missed_changes(capfd):
+    async def follow(*_, **__):
+        for ports in ([1], [2], [2, 3], [3]):
+            yield [instance("web", "10.0.0.1", port) for port in ports]
+
+    code = "import sys; print(text := input()); sys.exit(text.count('\"port\": 2') == 2 and '\"port\": 3' not in text)"
+    await follow_changes(SimpleNamespace(follow=follow), "web", (), [sys.executable, "-c", code])
+    output, errors = capfd.readouterr()
+    runs = [json.loads(line) for line in output.splitlines()]
+    changes = [[[entry["port"] for entry in change[key]] for key in ("added", "removed")] for change in runs]
+    assert changes == [[[1], []], [[2], [1]], [[2, 3], [1]], [[], [2]]]
+    assert errors.count("ended with status 1; it does not run again until the next change") == 1

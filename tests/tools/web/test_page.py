@@ -20,6 +20,7 @@ from covey.tools.web.server import StatusPage
 from covey.tools.web.status import Status
 from covey.tools.web.updates import PageUpdates
 from tests.conftest import missing
+from tests.tools.catalog.fakes import instance
 from tests.tools.fakes import peer
 from tests.tools.web.browser import Browser, Page, running_chromium
 from tests.tools.web.fakes import WatchingNode, fake_mesh, published
@@ -352,3 +353,18 @@ async def test_offers_are_shown_with_the_unhealthy_first(browser: Browser) -> No
             "[...document.querySelectorAll('#view tbody tr')].map((row) => row.textContent)"
         )
         assert rows == ["webdown[fd00::2]:8080barn", f"webup10.0.0.1:8080attic<img src=x>, {'c' * 250}"]
+
+
+async def test_the_headline_counts_the_ports_that_are_down(browser: Browser) -> None:
+    node = WatchingNode([peer()])
+    node.offered = [
+        instance("db", "10.0.0.1", 1, state="down"),
+        instance("web", "10.0.0.1", 2, state="hidden"),
+    ]
+    async with serve(node) as url:
+        page = await browser.open(url)
+        verdict = "document.querySelector('#verdict').innerText"
+        await page.until(f"{verdict} == '1 of 2 ports is down. All 2 nodes are healthy.'")
+        assert await page.run("document.querySelector('#light').className") == "mark silent"
+        node.offered = [instance("db", "10.0.0.1", 1)]
+        await page.until(f"{verdict} == 'All 2 nodes are healthy'")

@@ -233,10 +233,13 @@ function showTroubles(troubled) {
 
 function showHealth(troubled) {
   const members = mesh.members, well = members.filter((node) => healthOf(node) === "well").length, verdict = element("verdict");
-  element("light").className = `mark ${well < members.length ? "silent" : ""}`;
+  const ports = mesh.offers.length, down = mesh.offers.filter((row) => row.state === "down" || row.state === "lost").length;
+  element("light").className = `mark ${well < members.length || down ? "silent" : ""}`;
   const isAlone = members.length === 1;
-  if (isAlone) setText(verdict, "No other nodes yet");
-  else setText(verdict, well === members.length ? `All ${well} nodes are healthy` : `${well} of ${members.length} nodes are healthy`);
+  const ofPeers = well === members.length ? `All ${well} nodes are healthy` : `${well} of ${members.length} nodes are healthy`;
+  const ofNodes = isAlone ? "No other nodes yet" : ofPeers;
+  const ofPorts = `${down} of ${ports} ${ports === 1 ? "port" : "ports"} ${down === 1 ? "is" : "are"} down`;
+  setText(verdict, down ? `${ofPorts}. ${ofNodes}.` : ofNodes);
   const why = mesh.total.why_alone ? `${mesh.total.why_alone}. ` : "";
   const advice = `${why}Start a node of this mesh on another machine. If the two do not see each other, covey doctor says why.`;
   const open = "This mesh is open: anybody on this network can join and read.";
