@@ -6,6 +6,7 @@ import asyncio
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from operator import attrgetter
 
 from covey.errors import CallRefused, ServiceError
@@ -14,9 +15,12 @@ from covey.internals import ResumingFuture
 from ..peer import Peer
 from .messages import MAX_TIMEOUT, MAX_WAITING, Answer
 from .open_call import Candidate, NotStarted, OpenCall
+from .overload import is_late
 from .scheduler import REVIEW_INTERVAL, Scheduler, SchedulerHost
 
 _MADE_AT = attrgetter("made_at")
+_ANSWERING_TIME = 3
+"""A provider counts as answering for this many timeouts after its latest answer."""
 
 
 class AwaitedCall(OpenCall):
@@ -25,6 +29,7 @@ class AwaitedCall(OpenCall):
     Attributes:
         deadline: the loop time at which it times out.
         is_queued: whether it is in a `CallQueue`.
+        started_at: the loop time at which its provider reported its start, if it has.
     """
 
     waiter: asyncio.Future[None]
@@ -32,7 +37,12 @@ class AwaitedCall(OpenCall):
     encoding: int
     deadline: float
     is_queued: bool = False
+    started_at: float = -inf
     outcome: Answer | Exception | None = None
+
+    def handle_start(self) -> None:
+        """Note the end of its wait."""
+        self.started_at = self.waiter.get_loop().time()
 
     def resolve(self, outcome: Answer | Exception) -> bool:
         """Wake the task."""
@@ -114,7 +124,9 @@ class CallQueue:
         outcome = call.outcome
         if isinstance(outcome, Answer):
             self.scheduler.note_result(call.candidate, None)
-        elif isinstance(outcome, ServiceError) or (isinstance(outcome, TimeoutError) and not call.is_waiting):
+        elif isinstance(outcome, ServiceError) or (
+            isinstance(outcome, TimeoutError) and not _is_excused(call)
+        ):
             self.scheduler.note_result(call.candidate, outcome)
 
     def fail_all(self, make_error: Callable[[], Exception]) -> None:
@@ -173,3 +185,14 @@ class CallQueue:
         self.scheduler.assign(call, candidate, now)
         self._send(call, now)
         self._drop_ended(now)
+
+
+def _is_excused(call: AwaitedCall) -> bool:
+    """Whether a call's wait explains its timeout. A provider that answers nothing may hang, however late calls are."""
+    if call.is_waiting:
+        return True
+    assert call.candidate is not None
+    timeout = call.deadline - call.made_at
+    time_left = call.deadline - max(call.sent_at, call.started_at)
+    is_answering = call.candidate.answered_at > call.deadline - _ANSWERING_TIME * timeout
+    return is_answering and is_late(time_left, timeout)

@@ -52,6 +52,7 @@ from .messages import (
     Offers,
     Release,
     Request,
+    Waiting,
 )
 from .open_call import ItemHandler, NotStarted, OpenCall, Returned, describe_limits
 from .pieces import request_lane
@@ -76,6 +77,7 @@ _MIN_SIMILARITY = 0.7
 NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 _LEFT = "the node left the mesh during the call"
 _NO_SLOT = "; the call did not start, because no slot was free"
+_SKIPPED = "; the call did not start, because no slot was free in time"
 _WAS_WAITING = (
     "; the call was waiting for a free slot at its provider's last report, and may have started since"
 )
@@ -271,6 +273,8 @@ class Caller:
             return ""
         limit = self.providers.capacities.get(uuid.int, {}).get(call.service)
         limits = describe_limits([(call.peer.name, limit)])
+        if call.is_skipped:
+            return _SKIPPED + limits
         if not isinstance(call.outcome, NotStarted):
             return _WAS_WAITING + limits
         return (_NO_SLOT if call.code == NO_SLOT else _NOT_READY) + limits
@@ -312,7 +316,12 @@ class Caller:
         timeout = call.deadline - now
         if timeout > MAX_TIMEOUT:
             timeout = 0.0  # This means no limit.
-        self.send(call, call.data, call.encoding, timeout)
+        if now == call.made_at:
+            self.send(call, call.data, call.encoding, timeout)
+            return
+        age = min(now - call.made_at, MAX_TIMEOUT)
+        has_followers = bool(self._queues.get(call.service))
+        self.send(call, call.data, call.encoding, timeout, age=age, has_followers=has_followers)
 
     def start_timeout(self, call: OpenCall, seconds: float) -> None:
         """Fail a stream unless `stop_timeout` is called in time. A timeout that is running is not extended."""
@@ -395,13 +404,22 @@ class Caller:
         self._reservations.pop(number, None)
 
     def send(
-        self, call: OpenCall, data: bytes, encoding: int, timeout: float = 0.0, time_limit: float = 0.0
+        self,
+        call: OpenCall,
+        data: bytes,
+        encoding: int,
+        timeout: float = 0.0,
+        time_limit: float = 0.0,
+        *,
+        age: float = 0.0,
+        has_followers: bool = False,
     ) -> None:
         """Send a call to a provider for which `can_send` holds. The call must later be passed to `end`.
 
         Args:
             timeout: seconds from now; 0 for no limit. For a tracked call, it limits only the arrival.
             time_limit: seconds from the start of the handler. Unless it is 0, the call is tracked.
+            age, has_followers: as in `Request`.
         """
         uuid = call.peer.uuid
         waiting = self._waiting
@@ -436,6 +454,8 @@ class Caller:
             is_granted=call.is_granted,
             has_choice=call.has_choice,
             waited=min(call.sent_at - call.made_at, MAX_TIMEOUT) if call.moves else 0.0,
+            age=age,
+            has_followers=has_followers,
         )
         self.sender.send(uuid, request, len(data), is_last=len(waiting) == 1)
 
@@ -545,16 +565,25 @@ class Caller:
             scheduler.handle_items(call)
         call.on_items(call, items)
 
-    def handle_waiting(self, peer: Peer, number: int) -> None:
+    def handle_waiting(self, peer: Peer, message: Waiting) -> None:
         """Note that a call waits for a slot; ignore that unless it comes from the called peer."""
-        call = self._waiting.get(number)
+        call = self._waiting.get(message.number)
         if call is None or call.peer.uuid != peer.uuid:
             return
         call.is_waiting = True
         if (peer.uuid.int, call.service) not in self.providers.loads:
             self._set_load(peer, call.service, Load.FULL)
-        if (scheduler := self._scheduler_of(call)) is not None:
+        if message.is_skipped:
+            self._handle_skip(call)
+        elif (scheduler := self._scheduler_of(call)) is not None:
             scheduler.handle_waiting(call)
+
+    def _handle_skip(self, call: OpenCall) -> None:
+        """Detach a call from its provider. It still ends only at its timeout, so that a retry comes no sooner."""
+        call.is_skipped = True
+        self._calls_to.get(call.peer.uuid.int, {}).pop(call.number, None)
+        if (scheduler := self._scheduler_of(call)) is not None:
+            scheduler.handle_skip(call)
 
     def handle_started(self, peer: Peer, number: int) -> None:
         """Handle the start of a call; ignore it unless it comes from the called peer."""

@@ -282,7 +282,7 @@ class ServiceDispatcher:
         elif isinstance(message, Release):
             self.provider.handle_release(peer.uuid, message)
         elif isinstance(message, Waiting):
-            self.caller.handle_waiting(peer, message.number)
+            self.caller.handle_waiting(peer, message)
         elif isinstance(message, Failure):
             self.caller.handle_failure(peer, message)
         elif isinstance(message, Forget):

@@ -95,6 +95,7 @@ _STREAM = 0x02  # CALL
 _WANTS_NOTICE = 0x04  # CALL
 _GRANTED = 0x08  # CALL
 _HAS_CHOICE = 0x10  # CALL
+_HAS_FOLLOWERS = 0x20  # CALL
 _FULL = 0x01  # ANSWER
 _RECALL = 0x01  # FORGET
 _REPLY = 0x01  # PIECE
@@ -174,6 +175,10 @@ class Request(_Bundled, frozen=True, tag=_CALL):
     """Whether the caller could move the call to another provider."""
     waited: _Seconds = 0
     """How long a call that has moved has waited so far. It passes the calls that have waited less."""
+    age: _Seconds = 0
+    """How much of its timeout had passed when it was sent. Unlike `waited`, it does not affect the order."""
+    has_followers: bool = False
+    """Whether further calls of the service wait at the caller."""
 
 
 class Answer(_Bundled, frozen=True, tag=_ANSWER):
@@ -216,6 +221,8 @@ class Waiting(_Bundled, frozen=True, tag=_WAITING):
     """A call waits for a slot. `Started` follows if it gets one."""
 
     number: _Number
+    is_skipped: bool = False
+    """Whether it will never get one, because too little time is left. Callers that ignore this simply time out."""
 
 
 class Reserve(_Bundled, frozen=True, tag=_RESERVE):
@@ -395,9 +402,12 @@ def _encode_request(request: Request) -> bytes:
         flags |= _GRANTED
     if request.has_choice:
         flags |= _HAS_CHOICE
+    if request.has_followers:
+        flags |= _HAS_FOLLOWERS
     time_limit = _milliseconds(request.time_limit)
     tail = _CALL_TAIL.pack(request.encoding, flags, request.deadline, time_limit, len(request.properties))
-    return head + tail + request.properties + _milliseconds(request.waited).to_bytes(4)
+    waits = _milliseconds(request.waited).to_bytes(4) + _milliseconds(request.age).to_bytes(4)
+    return head + tail + request.properties + waits
 
 
 def _milliseconds(seconds: float) -> int:
@@ -482,6 +492,8 @@ def _decode_request(number: int, head: Fields, data: bytes) -> Request:
         is_granted=bool(flags & _GRANTED),
         has_choice=bool(flags & _HAS_CHOICE),
         waited=head.number(4) / 1000 if head.left else 0,
+        age=head.number(4) / 1000 if head.left else 0,
+        has_followers=bool(flags & _HAS_FOLLOWERS),
     )
 
 

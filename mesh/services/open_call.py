@@ -49,6 +49,7 @@ class OpenCall(msgspec.Struct, eq=False, kw_only=True):
         has_choice: whether there were other providers when it was sent.
         is_tracked: whether its provider reports the start of the handler in any case.
         is_waiting: whether its provider has reported that it waits for a slot, and not yet its start.
+        is_skipped: whether its provider has reported that it will not start it, so that only its timeout is left.
         is_recalled: whether its provider was asked to return it.
         is_established: whether it is a stream that has lasted long enough to count as a success.
     """
@@ -69,6 +70,7 @@ class OpenCall(msgspec.Struct, eq=False, kw_only=True):
     has_choice: bool = False
     is_tracked: bool = False
     is_waiting: bool = False
+    is_skipped: bool = False
     is_recalled: bool = False
     is_established: bool = False
 
@@ -100,6 +102,7 @@ class Candidate:
         granted_at: when the latest grant arrived.
         paused_until: before when it gets no calls.
         assigned_at: when it last got a call.
+        answered_at: when it last answered a call that had a choice of providers.
         has_large_answers: whether its latest answer came in pieces.
     """
 
@@ -123,6 +126,7 @@ class Candidate:
         self.granted_at = -inf
         self.paused_until = -inf
         self.assigned_at = -inf
+        self.answered_at = -inf
         self.has_large_answers = False
 
     @property

@@ -57,7 +57,7 @@ from .messages import (
     Waiting,
 )
 from .pieces import reply_lane
-from .runner import Execution, Outcome
+from .runner import SKIPPED, Execution, Outcome
 from .sender import Sender
 from .stream_writer import StreamWriter
 
@@ -137,6 +137,11 @@ class _Incoming(Execution):
             return
         self.is_tracked = True
         self.provider.sender.send(self.client.uuid, Waiting(request.number))
+
+    def has_remote_rivals(self) -> bool:
+        admission = self.provider._admissions.get(self.serving)
+        has_reservations = admission is not None and len(admission) > 0
+        return has_reservations or self.request.has_followers
 
     def has_silent_reader(self) -> bool:
         return self.provider.sender.has_stalled(self.client.uuid)
@@ -445,6 +450,7 @@ class Provider:
             call=call,
             state=state,
             is_tracked=request.is_tracked,
+            timeout=request.timeout + request.age if request.timeout else 0.0,
         )
         if request.is_stream:
             incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
@@ -553,6 +559,11 @@ class Provider:
             return
 
         if call.is_reported:
+            return
+        if outcome is SKIPPED:  # After a failure, the caller would send the call again.
+            self.refused += 1
+            serving.refused += 1
+            self.sender.send(client.uuid, Waiting(request.number, is_skipped=True))
             return
         if outcome is not None and outcome.code != FAILED:
             if outcome.code == EXPIRED:

@@ -7,6 +7,8 @@
                   │           │  and so does a generator, whose items go to the call's `StreamWriter`
                   └── stop ───┘
 
+A call that would start too late to finish is skipped while others wait (`overload.py`).
+
 Any handler may block the event loop. Unless it has just been fast, it therefore starts in an iteration of its own,
 after the report of its start and earlier answers have been sent.
 """
@@ -42,6 +44,7 @@ from ..values.deferred import Encoded
 from .call import Call, CallState, InvalidRequest
 from .deadlines import Deadlines
 from .messages import BUSY, EXPIRED, FAILED, INVALID_REQUEST, MAX_CAPACITY, NOT_PERMITTED, Failure
+from .overload import OverloadGuard, is_late
 from .stream_writer import LoopItems, NoThread, StreamWriter, ThreadItems
 from .values import encode_answer
 
@@ -77,6 +80,7 @@ _THREAD_CLOSE_TIME = 1.0
 """Seconds that a closing service waits for the `finally` of generators and coroutines in other threads. A thread cannot
 be cancelled, so a handler that hangs must not hold up the exit."""
 _EXPIRED = Failure(0, EXPIRED, "its timeout passed before it could start")
+SKIPPED = Failure(0, EXPIRED, "too little of its timeout was left when a slot became free")
 _STREAM_ONLY = Failure(0, NOT_PERMITTED, "it streams its answers, so it must be read with `node.stream`")
 
 Outcome: TypeAlias = "tuple[int, bytes] | Failure | None"
@@ -99,6 +103,8 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
 
     Attributes:
         is_tracked: whether `report_start` must be called.
+        timeout: all seconds that its caller waits, including those before it was sent; 0 for no limit.
+        time_left: the seconds that it had left at a late start; infinity after any other start.
         started_at: monotonic time at which the handler was called; None until then.
         resumed_at: monotonic time at which the handler last got control of the event loop; infinity for a thread.
         is_stopped: whether nobody waits for its answer any more.
@@ -112,6 +118,8 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
     call: Call
     state: CallState
     is_tracked: bool
+    timeout: float = 0.0
+    time_left: float = inf
     started_at: float | None = None
     resumed_at: float = inf
     is_stopped: bool = False
@@ -132,6 +140,10 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
 
     def handle_delay(self) -> None:
         """Called once, when its caller should learn that it waits for a slot."""
+
+    def has_remote_rivals(self) -> bool:
+        """Whether calls that still wait at their callers could use its slot."""
+        return False
 
     def has_silent_reader(self) -> bool:
         """Whether its caller has been silent for the time after which a suspended peer exits."""
@@ -199,6 +211,7 @@ class Runner:
         self._drained: dict[Execution, asyncio.Future[None]] = {}
         """The futures of `unfinished`."""
         self._lacks_threads = False
+        self._overload = OverloadGuard(self.slots)
 
     def capacity(self, *, allow_queue: bool) -> int:
         """Implement `Serving.capacity`."""
@@ -217,6 +230,7 @@ class Runner:
         self.limit = limit
         if self._is_concurrent:
             self.slots = limit
+            self._overload.set_slots(limit)
             self._capacity_changed()
             self.fill_slots()
 
@@ -344,9 +358,16 @@ class Runner:
         self._start_waiting()
 
     def _invoke(self, execution: Execution) -> None:
-        if boot_time() >= execution.state.deadline:
+        time_left = execution.state.deadline - boot_time()
+        if time_left <= 0:
             self._end(execution, _EXPIRED)
             return
+        if is_late(time_left, execution.timeout):
+            if self._has_rivals(execution) and self._overload.is_hopeless(time_left, execution.timeout):
+                self._overload.note_skip()
+                self._end(execution, SKIPPED)
+                return
+            execution.time_left = time_left
         began = time.monotonic()
         execution.started_at = began
         call = execution.call
@@ -373,6 +394,10 @@ class Runner:
             self._conclude(execution, answer, error)
         else:
             self._returned(execution, answer, error)
+
+    def _has_rivals(self, execution: Execution) -> bool:
+        """Whether other calls wait for the slot that a call has just got."""
+        return len(self.running) + len(self.waiting) > self.slots or execution.has_remote_rivals()
 
     def _returned(self, execution: Execution, answer: Any, error: BaseException | None) -> None:
         if type(answer) in _PLAIN_TYPES or not _needs_task(answer):
@@ -524,6 +549,7 @@ class Runner:
             self._deadlines.discard(execution)
         if execution.started_at is not None:
             duration = time.monotonic() - execution.started_at
+            self._note_duration(execution, duration, is_answered=type(outcome) is tuple)
             if duration > self.peak_duration * _PEAK_DECAY:
                 self.peak_duration = duration
             elif self.peak_duration > _MIN_PEAK:
@@ -541,6 +567,18 @@ class Runner:
             self._report_drained(execution)
         if self.waiting or self.on_vacancy is not None:
             self.fill_slots()
+
+    def _note_duration(self, execution: Execution, duration: float, *, is_answered: bool) -> None:
+        """Learn how much time a call needs. Failures and cancellations say nothing about that."""
+        writer = execution.writer
+        if writer is not None and writer.first_item_at is not None:
+            assert execution.started_at is not None
+            duration = writer.first_item_at - execution.started_at  # Later items have timeouts of their own.
+            is_answered = True
+        if duration >= execution.time_left:
+            self._overload.note_late_timeout(duration, is_answered=is_answered)
+        elif is_answered:
+            self._overload.note_answer(duration)
 
 
 def _answer_in_thread(handler: Callable[[Call], object], call: Call) -> object:

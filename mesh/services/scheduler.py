@@ -18,7 +18,9 @@ Keeping workers busy comes first, and the order of waiting second:
    longer before the next, so it cannot starve.
 10. A provider that keeps failing while others do not gets only an occasional trial, and one that fails several
     callers in a row pauses between its grants, and returns a new caller's first call meanwhile. For its caller, the
-    timeout of a call that was not waiting is a failure too.
+    timeout of a call that was not waiting is a failure too, unless the call started late and the provider answers
+    others.
+11. While others wait, a provider skips a call that has too little time left (`overload.py`).
 
 A provider *blocks* if its handler may keep the event loop for longer than it takes to move a call, which is 20 ms plus
 three round trips (`Admission.blocks`). Either of two observations shows that:
@@ -642,6 +644,12 @@ class Scheduler(Generic[C]):
             self._sender.send(call.target.peer.uuid, Release(0, self.service, 1))
             call.target = None
 
+    def handle_skip(self, call: OpenCall) -> None:
+        """Free the place of a call that its provider will not start."""
+        self.handle_start(call)
+        self.vacate(call)
+        self.wake()
+
     def handle_items(self, call: OpenCall) -> None:
         """Count a stream as a success once it has lasted. An endless one would otherwise remain a trial for good."""
         if self._loop.time() >= call.sent_at + _ESTABLISHED_AFTER:
@@ -694,6 +702,7 @@ class Scheduler(Generic[C]):
         now = self._loop.time()
         was_failing = guard.is_failing(candidate)
         if error is None:
+            candidate.answered_at = now
             due: list[Any] = guard.note_success(candidate)
         else:
             is_rejection = isinstance(error, ServiceError) and error.code == INVALID_REQUEST

@@ -47,6 +47,8 @@ class StreamWriter:
         self._batch: list[bytes] = []
         self._size = 0
         self._has_sent = False
+        self.first_item_at: float | None = None
+        """The monotonic time at which the handler yielded its first item."""
 
     async def pump(self, items: AsyncIterator[Any], call: Timed) -> bytes:
         """Send all items, and close their source. Return the empty answer that ends the stream."""
@@ -57,6 +59,8 @@ class StreamWriter:
             async for item in items:
                 if call.is_stopped:  # The handler has ignored its cancellation.
                     break
+                if self.first_item_at is None:
+                    self.first_item_at = time.monotonic()
                 encoding, data = item if is_encoded else encode_answer(self.service, item)
                 size = len(data)
                 if size > _BATCH_SIZE:

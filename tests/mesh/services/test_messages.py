@@ -55,6 +55,8 @@ said = st.one_of(
         properties=st.binary(),
         is_granted=st.booleans(),
         waited=durations,
+        age=durations,
+        has_followers=st.booleans(),
         has_choice=st.booleans(),
     ),
     st.builds(Answer, numbers, st.binary(), is_full=st.booleans()),
@@ -82,7 +84,8 @@ def test_messages_round_trip(message: ServiceMessage) -> None:
         (Forget(1, is_recall=True), [5, 1, True]),
         (Started(1), [6, 1]),
         (Release(0, "a", 2), [15, 0, "a", 2]),
-        (Waiting(1), [16, 1]),
+        (Waiting(1), [16, 1, False]),
+        (Waiting(1, is_skipped=True), [16, 1, True]),
     ],
 )
 def test_the_messages_for_scheduling_travel_in_bundles(message, array) -> None:
@@ -146,7 +149,7 @@ def test_a_node_older_than_e159cee4_offers_nothing() -> None:
 
 
 def test_the_vectors_of_the_specification() -> None:
-    head = "02 0000000000000001 00007530 04 6563686f 00 04 7ff0000000000000 00000000 0000 00000000"
+    head = "02 0000000000000001 00007530 04 6563686f 00 04 7ff0000000000000 00000000 0000 00000000 00000000"
     assert encode(Request(1, "echo", 30.0, b"hi"))[1:] == [bytes.fromhex(head), b"hi"]
     assert encode(Answer(1, b"ho"))[1:] == [bytes.fromhex("03 0000000000000001 00 0001 00"), b"ho"]
     offers = "01 0002 01 61 01 62 27 0001 0010 0000000000000000"
@@ -210,3 +213,8 @@ def test_a_bundle_has_the_limits_of_single_whispers(messages: object) -> None:
 def test_a_bundle_accepts_subclasses_of_names_and_timeouts() -> None:
     name, seconds = type("Name", (str,), {})("echo"), type("Seconds", (float,), {})(1.5)
     assert decode_bundle(encode_bundle([Request(1, name, seconds, b"")])) == [Request(1, "echo", 1.5, b"")]
+
+
+def test_a_call_of_an_earlier_version_has_no_age() -> None:
+    prefix, head, data = encode(Request(1, "a", 30.0, b"hi", waited=2, age=3))
+    assert decode([prefix, head[:-4], data]) == Request(1, "a", 30.0, b"hi", waited=2)

@@ -1,0 +1,75 @@
+"""Decides which calls an overloaded provider skips, because they would start too late to finish. No I/O.
+
+Calls start oldest first. Under lasting overload, each would start just before its timeout, and the provider would spend
+all its time on calls that are then cancelled.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+
+_RECENT_CALLS = 16
+"""The calls whose durations predict the next one, besides one for each slot. With more, a handler that has become
+slower would be misjudged for long."""
+_MAX_SLOTS = 500
+"""Further slots add no durations, because each late call reads them all."""
+_LATE_SHARE = 0.25
+"""A call that has waited for this share of its timeout starts *late*: the wait may be why it times out."""
+_SIMILAR_LENGTH = 2.0
+"""Calls of up to this many times the shortest duration count as similar. Requiring the time for longer ones would
+skip short calls that could have finished."""
+_STRICT_CALLS = 32
+"""The calls that must finish without a skip or a late timeout before an overload counts as over."""
+
+
+def is_late(time_left: float, timeout: float) -> bool:
+    """Whether a call that starts with so many seconds left has waited for a substantial part of its timeout."""
+    return time_left < (1 - _LATE_SHARE) * timeout
+
+
+class OverloadGuard:
+    """The recent durations of one service's calls, in seconds.
+
+    Normally, it skips only a call that has waited for most of its timeout, and lacks the time for the shortest recent
+    answer. If durations vary, the calls that just pass that test still time out. After such a timeout, the guard is
+    therefore *strict*: a late call needs the time for the longest recent call of similar length.
+    """
+
+    def __init__(self, slots: int) -> None:
+        self._recent: deque[tuple[float, bool]] = deque()
+        """The duration of each call, and whether it was answered. One that timed out would have taken longer."""
+        self._strict_calls_left = 0
+        self.set_slots(slots)
+
+    def set_slots(self, slots: int) -> None:
+        """Remember more calls than run at once, or one stall of a database would make all recent answers slow."""
+        self._recent = deque(self._recent, maxlen=_RECENT_CALLS + min(slots, _MAX_SLOTS))
+
+    def note_answer(self, duration: float) -> None:
+        """Count an answer, or the first item of a stream."""
+        self._recent.append((duration, True))
+        if self._strict_calls_left:
+            self._strict_calls_left -= 1
+
+    def note_late_timeout(self, duration: float, *, is_answered: bool) -> None:
+        """Count a call that started late and ran out of time. A handler that cannot be cancelled still answers it."""
+        self._recent.append((duration, is_answered))
+        self._strict_calls_left = _STRICT_CALLS
+
+    def note_skip(self) -> None:
+        """Count a skipped call, which shows that an overload goes on."""
+        if self._strict_calls_left:
+            self._strict_calls_left = _STRICT_CALLS
+
+    def is_hopeless(self, time_left: float, timeout: float) -> bool:
+        """Whether a late call should leave its slot to others."""
+        if not self._recent:
+            return False
+        shortest = min((duration for duration, is_answered in self._recent if is_answered), default=inf)
+        if not self._strict_calls_left:
+            return time_left < min(timeout / 2, shortest)
+        longest = max(duration for duration, _ in self._recent)
+        if shortest == inf:
+            return time_left < _SIMILAR_LENGTH * longest  # No recent call has had enough time.
+        return time_left < min(longest, _SIMILAR_LENGTH * shortest)
