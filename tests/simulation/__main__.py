@@ -57,6 +57,16 @@ class Outcome(NamedTuple):
         accepted = [f"accepted ({kind}): {detail}" for kind, detail in self.accepted.items()]
         return "\n    ".join([head, *violations, *accepted])
 
+    @property
+    def needs_replay(self):
+        """Whether it passes only because of wrong clocks, which would excuse most other faults too."""
+        return "wrong clock" in self.accepted and not self.violations
+
+    def with_replay(self, replay):
+        """Add the violations of the same seed with right clocks."""
+        violations = {name: f"with --right-clocks, {detail}" for name, detail in replay.violations.items()}
+        return self._replace(violations=violations)
+
 
 def play(seed, options, folder):
     """Run a scenario. It needs a process of its own, because it changes the environment and leaves tasks behind."""
@@ -77,7 +87,7 @@ def play(seed, options, folder):
     if not drills and not _shapes_faults(options):
         drills = drills_of(seed)
     if options.state:
-        scenario = StateScenario(world, timeline, Path(folder))
+        scenario = StateScenario(world, timeline, Path(folder), has_right_clocks=options.right_clocks)
         part = scenario.play
     else:
         scenario = Scenario(
@@ -117,10 +127,11 @@ def _shapes_faults(options):
 def play_all(options):
     """Yield the outcome of each seed as it ends. A pool would wait forever for a process that is killed."""
     context = multiprocessing.get_context("fork")
-    waiting = deque(options.seeds)
+    waiting = deque((seed, None) for seed in options.seeds)  # A replay comes with the first outcome.
     running = {}
 
-    def work(seed, writer):
+    def work(seed, writer, *, is_replay):
+        options.right_clocks |= is_replay  # This is the forked process's own copy.
         # The parent handles the terminal's signals. A closed pipe must not raise an error inside a node.
         for number in (signal.SIGTERM, signal.SIGPIPE):
             signal.signal(number, signal.SIG_DFL)
@@ -134,19 +145,27 @@ def play_all(options):
         try:
             while waiting or running:
                 while waiting and len(running) < (1 if options.timeline else options.processes):
-                    seed = waiting.popleft()
+                    seed, first = waiting.popleft()
                     reader, writer = context.Pipe(duplex=False)
                     with writer, _signals_deferred():
-                        process = context.Process(target=work, args=(seed, writer))
+                        target = partial(work, seed, writer, is_replay=first is not None)
+                        process = context.Process(target=target)
                         process.start()
-                        running[reader] = seed, process
+                        running[reader] = seed, first, process
                 # Python discards the handler's exception if the signal arrives in a finalizer, such as a pipe's.
                 if _received_signals:
                     raise Stopped(_received_signals[0])
                 for reader in wait(list(running)):
-                    yield _outcome_of(reader, *running.pop(reader))
+                    seed, first, process = running.pop(reader)
+                    outcome = _outcome_of(reader, seed, process)
+                    if first is not None:
+                        yield first.with_replay(outcome)
+                    elif outcome.needs_replay:
+                        waiting.appendleft((seed, outcome))
+                    else:
+                        yield outcome
         finally:
-            for _, process in running.values():
+            for _, _, process in running.values():
                 process.kill()
                 process.join()
 
@@ -218,6 +237,7 @@ def parse_arguments():
         help=f"inject these bugs: {', '.join(OLD_BUGS)}",
     )
     add("--state", help="test only the current values of topics, with keepers and MQTT brokers")
+    add("--right-clocks", help="with --state, play the same steps, but leave all clocks right")
     add("--brief", help="test only that small meshes heal after a few faults, which is much faster")
     parser.add_argument(
         "--trial",
@@ -240,6 +260,8 @@ def parse_arguments():
         parser.error("--drills cannot be combined with --nodes, --faults, --brief or --trial")
     if options.state and (options.drills or _shapes_faults(options)):
         parser.error("--state cannot be combined with --drills, --nodes, --faults, --brief or --trial")
+    if options.right_clocks and not options.state:
+        parser.error("--right-clocks needs --state")
     options.timeline |= len(options.seeds) == 1 or options.packets
     return options
 

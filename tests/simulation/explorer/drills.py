@@ -268,7 +268,9 @@ class Drills:
         # The port's own queue holds 0.13 s, and TCP takes some round trips to repair what overflows it.
         # The first alarm also waits for its solicitation.
         limit = 0.75 + 2 * self._invariants.slack + self._scenario.layout.round_trip
-        self._expect_at_most("the alarms' delay", alarms.longest_delay, limit)
+        # "The first burst on a new connection can still delay the urgent topic": slow start overflows the port's queue.
+        self._expect_at_most("the first alarms' delay", max(alarms.delays[:5], default=0), limit + 1)
+        self._expect_at_most("the alarms' delay", max(alarms.delays[5:], default=0), limit)
 
     @_drill
     async def full_queue(self):
@@ -321,7 +323,7 @@ class Drills:
         await asyncio.sleep(max_age)
         count = len(publisher.published[topic])
         self._expect_at_most(
-            "the greatest age", stream.longest_delay, max_age + self._scenario.layout.round_trip
+            "the greatest age", max(stream.delays, default=0), max_age + self._scenario.layout.round_trip
         )
         self._expect("the last message", stream.last.get((publisher, topic)), count - 1)
         self._expect("received and expired", stream.received[publisher, topic] + subscription.expired, count)

@@ -195,6 +195,18 @@ class Invariants:
         remaining = [peer.killed_at + self._exit_time(run, peer) - scenario.now for peer in dead]
         return max([self.meeting_time, *remaining])
 
+    async def wait_for_late_exits(self, healed_at):
+        """Wait for dead peers with a long `expired=`, because a hub may retransmit their last data late."""
+        scenario = self._scenario
+        runs = scenario.runs.values()
+        for run, peer in itertools.permutations(runs, 2):
+            is_kept = run.announced_silence or peer.announced_silence
+            if not (is_kept and scenario.layout.needs_relays and peer.killed_at < inf):
+                continue
+            deadline = healed_at + self.meeting_time + self._exit_time(run, peer)
+            while run.is_alive and peer.name in run.present and scenario.now < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(0.25)
+
     async def watch_views(self):
         """Check that every two runs are peers unless one is revoked, once no fault has affected them for a while."""
         scenario = self._scenario

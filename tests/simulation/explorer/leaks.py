@@ -49,10 +49,15 @@ async def leftovers(process):
     ]
 
 
+def _tasks_for(process, departed):
+    """Return the tasks that work for departed nodes, each with its description."""
+    owners = {task: _owner(_frames_of(task), departed) for task in _tasks(process)}
+    return {task: f"{_describe_task(task)} for {name}" for task, name in owners.items() if name}
+
+
 def references_to(process, departed):
     """Describe what a process keeps running for nodes that are gone, given as their names by UUID."""
-    owners = {task: _owner(_frames_of(task), departed) for task in _tasks(process)}
-    found = [f"{_describe_task(task)} for {name}" for task, name in owners.items() if name]
+    found = list(_tasks_for(process, departed).values())
     found += [
         f"{_describe_timer(timer)} for {name}"
         for timer in _timers(process)
@@ -63,19 +68,25 @@ def references_to(process, departed):
 
 
 async def retried_attempts(process, departed, found):
-    """Return those of the descriptions that are port checks or lookups, and pause once in each retry interval.
+    """Return those of the descriptions that are port checks or lookups, and end once in each retry interval.
 
-    Without an answer, each takes nearly the whole interval, so that occasional samples see one endless task.
+    Without an answer, each takes nearly the whole interval, so that occasional samples see one endless task. On a slow
+    path, it even overlaps the next one.
     """
     checks = running = {one for one in found if "the check of a port" in one or "a lookup at hubs" in one}
     pauses = Counter()
+    first_tasks = _tasks_for(process, departed)
+    all_tasks = dict(first_tasks)
     deadline = process.host.loop.now + 2 * _RETRY_INTERVAL
     while checks and process.host.loop.now < deadline:
         await asyncio.sleep(0.01)
         before = running
         running = checks.intersection(references_to(process, departed))
         pauses.update(before - running)
-    return {check for check in checks if pauses[check] in (2, 3)}
+        all_tasks |= _tasks_for(process, departed)
+    ends = Counter(check for task, check in all_tasks.items() if task.done())
+    endless = {check for task, check in first_tasks.items() if not task.done()}
+    return {check for check in checks - endless if (pauses[check] or ends[check]) in (2, 3)}
 
 
 def _bound_to(callback):

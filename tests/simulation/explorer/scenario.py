@@ -208,9 +208,11 @@ class Scenario:
         await asyncio.sleep(5)
 
     async def _check_healing(self, watching, catch_up_time=0.0):
+        healed_at = self.now
         seconds = max(self.invariants.healing_time, catch_up_time)
         queue_delay = self.layout.queue_delay if catch_up_time else 0.0
         await asyncio.gather(self.invariants.check_calls(queue_delay), asyncio.sleep(seconds))
+        await self.invariants.wait_for_late_exits(healed_at)
         watching.cancel()
         self.timeline.note("CHECK")
         interest.check_connections(self, [member.run for member in self.members if member.revoked_at == inf])

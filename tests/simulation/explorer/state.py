@@ -13,12 +13,15 @@ Its invariants:
 - *replaced*: at no time does a keeper or broker return to a value that it has seen replaced (`holders.py`).
 - *last write*: once the mesh is quiet, `get` has the last write of a topic's only writer (`writes.py`).
 
-The manual admits three kinds of disagreement, which are reported without failing:
+The manual admits four kinds of disagreement, which are reported without failing:
 
 - *shared last words*: holders disagree about last words on a topic that has several writers.
 - *wrong clock*: a holder has the wrong one of two values, and since the first, the clock of some holder has changed,
-  or a program has restored a value with a date from before its own clock changed.
+  or a program has restored a value on that topic with a date from before its own clock changed. That would excuse
+  most faults too, so the command line plays such a seed again with right clocks.
 - *missed will*: a broker has restored a device's value from its file, although a keeper has that device's will.
+- *stored will*: a keeper was off while a device changed its value, and has started before the device's broker was back.
+  The will in the keeper's file then replaces that value.
 
 Readers may differ only on a topic on which holders disagree in one of these ways, or if the first two coincide. They
 may also differ about a value that a wrong clock has put into the future, once its date has come.
@@ -57,6 +60,8 @@ _CLOCK_STEPS = (-3600, -5, 5, 3600)
 _SAMPLING_INTERVAL = 0.25
 _RECONNECTION_TIME = 10.0
 """Seconds within which a host that was cut off has found the others again."""
+_HEAD_START = 3.0
+"""Seconds by which a broker must start before a keeper to count as the first."""
 
 
 class Role:
@@ -80,7 +85,10 @@ class Role:
         """Returns what a running keeper or broker takes for current."""
         self.history = HolderHistory()
         self.has_lost_power = False
+        self.clock_offset = 0
+        """How wrong the seed makes its clock. In a replay with right clocks, the host does not follow this."""
         self.clock_set_at = -inf
+        self.stopped_at = inf
         self._path = None
 
     @property
@@ -102,7 +110,8 @@ class StateScenario:
 
     departures_at = None
 
-    def __init__(self, world, timeline, folder):
+    def __init__(self, world, timeline, folder, *, has_right_clocks=False):
+        self._has_right_clocks = has_right_clocks
         self._world = world
         self._timeline = timeline
         self._folder = folder
@@ -118,7 +127,8 @@ class StateScenario:
         self._clients = world.host("clients", lan).process()
         self._has_offsets = self._random.random() < 0.3
         for role in self._roles if self._has_offsets else ():
-            role.host.clock_offset = self._random.choice((0, -3600, 3600))
+            role.clock_offset = self._random.choice((0, -3600, 3600))
+            role.host.clock_offset = 0 if has_right_clocks else role.clock_offset
         # A separate generator leaves the steps of a seed the same wherever its last words go.
         self._will_topics = random.Random(f"last words {world.seed}")
         self._deaths = random.Random(f"deaths {world.seed}")
@@ -127,7 +137,15 @@ class StateScenario:
         self._has_bad_clocks = self._clocks.random() < 0.6
         self._has_power_failures = self._clocks.random() < 0.6
         self._misdated_at = -inf
-        """When a wrong clock may last have falsified the dates of earlier values."""
+        """When the clock of a holder may last have falsified the dates of earlier values."""
+        self._restored_at = {}
+        """The same for the clock of a program, by the topic on which it has restored a value."""
+        self._device_wills = []
+        """The time, topic and value of each will with which a device has connected."""
+        self._device_values = []
+        """The time, topic, value and broker of each message of a device."""
+        self._stored_wills = set()
+        """The pairs of a will in a keeper's file and a later value that it may replace."""
         self._postdated = {}
         """The values that were restored with a date in the future, and when each stops ranking lowest."""
         self._writes = Writes([role for role in self._roles if role.kind == "keeper"])
@@ -153,10 +171,13 @@ class StateScenario:
             "clock offsets": self._has_offsets,
             "bad clocks": self._has_bad_clocks,
             "power failures": self._has_power_failures,
+            "played with right clocks": self._has_right_clocks,
         }
         return ", ".join(["state", self._description, *(name for name, is_set in faults.items() if is_set)])
 
     async def play(self):
+        if self._has_right_clocks:
+            self._timeline.show("ALL CLOCKS ARE RIGHT in this run")
         sampling = asyncio.create_task(self._sample_holders())
         try:
             await self._play()
@@ -240,7 +261,8 @@ class StateScenario:
             has_no_battery = self._has_bad_clocks and self._clocks.random() < 0.5
         boots_in_1970 = role.has_lost_power and has_no_battery
         if boots_in_1970:
-            self._timeline.note(f"FAULT {role.host.name} boots in 1970")
+            if not self._has_right_clocks:
+                self._timeline.note(f"FAULT {role.host.name} boots in 1970")
             self._set_clock(role, 10 - self._clients.call(time.time))
         if role.has_lost_power:
             role.host.booted_at = self._world.loop.now
@@ -251,6 +273,7 @@ class StateScenario:
         role.started_at = self._world.now
         node, path = process.node, role.next_file(self._folder)
         if role.kind == "keeper":
+            self._note_stored_wills(role)
             keeper = await process.enter(process.call(node.keeper, "house/**", path))
             role.read_values = partial(process.call, values_of_keeper, keeper)
         elif role.kind == "broker":
@@ -265,7 +288,7 @@ class StateScenario:
                 self._timeline.note(f"{role.host.name} restores {value}")
                 self._dead_values.discard(value)
                 if role.clock_set_at > self._times[value]:
-                    self._misdated_at = self._world.now
+                    self._restored_at[topic] = self._world.now
                 if (lead := sent - process.call(time.time)) > 0:
                     self._postdated[value] = self._world.now + lead - MAX_CLOCK_ERROR / 1e9
                 await process.run(node.keep(topic, value, sent=sent))
@@ -274,6 +297,18 @@ class StateScenario:
             role.values_before_will = {will_topic: []}
             if boots_in_1970:  # By its own clock, this is older than all that it has said before.
                 await self._publish_on(role, f"house/{role.host.name}")
+
+    def _note_stored_wills(self, keeper):
+        """Note which values of devices a starting keeper can learn of only from the file of their broker."""
+        for published_at, topic, value, broker in self._device_values:
+            is_missed = published_at > keeper.stopped_at
+            is_broker_late = broker.started_at > max(published_at, self._world.now - _HEAD_START)
+            if is_missed and is_broker_late:
+                self._stored_wills.update(
+                    (will, value)
+                    for connected_at, will_topic, will in self._device_wills
+                    if will_topic == topic and connected_at < keeper.stopped_at
+                )
 
     async def _publish(self):
         if programs := self._running("program"):
@@ -308,10 +343,12 @@ class StateScenario:
             will = self._new_will(role, will_topic)
             device = await run(Device.connect(role.process, name, will=(will_topic, will, 1, True)))
             role.devices[name] = device, will_topic, will
+            self._device_wills.append((self._world.now, will_topic, will))
         device, will_topic, will = role.devices[name]
         topic = self._random.choice((*_SHARED, status, status))
         value = b"" if self._random.random() < 0.2 else self._new_value()
         self._note_published(name, topic, value, role)
+        self._device_values.append((self._world.now, topic, value, role))
         if not value:
             self._forgotten_at[topic] = self._world.now
         await run(device.publish(topic, value, retain=True))
@@ -364,19 +401,21 @@ class StateScenario:
     def _step_clock(self):
         """Set the clock of a keeper or broker: correctly if it is wrong, or else wrongly."""
         role = self._clocks.choice([role for role in self._roles if role.kind != "program"])
-        host = role.host
-        is_in_1970 = host.clock_offset < -1e9
-        if is_in_1970 or (host.clock_offset and self._clocks.random() < 0.7):
+        is_in_1970 = role.clock_offset < -1e9
+        if is_in_1970 or (role.clock_offset and self._clocks.random() < 0.7):
             self._set_clock(role, 0)
         else:
-            self._set_clock(role, host.clock_offset + self._clocks.choice(_CLOCK_STEPS))
+            self._set_clock(role, role.clock_offset + self._clocks.choice(_CLOCK_STEPS))
 
     def _correct_program_clocks(self):
         for role in self._running("program"):
-            if role.host.clock_offset < -1e9 and self._program_clocks.random() < 0.1:
+            if role.clock_offset < -1e9 and self._program_clocks.random() < 0.1:
                 self._set_clock(role, 0)
 
     def _set_clock(self, role, offset):
+        role.clock_offset = offset
+        if self._has_right_clocks:
+            return
         role.host.clock_offset = offset
         role.clock_set_at = self._world.now
         self._timeline.note(f"FAULT the clock of {role.host.name} is set to {offset:+g} s")
@@ -408,6 +447,7 @@ class StateScenario:
             self._note_away(role.host)
             self._dead_values.update(*role.values_before_will.values())
             role.read_values = None
+            role.stopped_at = self._world.now
             role.has_lost_power = how == "loses power"
             if role.kind == "broker" and how != "exits":
                 role.history.lose_unwritten(self._world.now)
@@ -481,13 +521,16 @@ class StateScenario:
         """Return why a holder may have preferred one value to another; None if it may not."""
         if self._has_shared_will(topic, wrong, right):
             return "shared last words"
-        return "wrong clock" if self._may_be_misdated(wrong, right) else None
+        if (wrong, right) in self._stored_wills:
+            return "stored will"
+        return "wrong clock" if self._may_be_misdated(topic, wrong, right) else None
 
     def _has_shared_will(self, topic, *values):
         return self._writes.is_shared(topic) and any(_is_will(value) for value in values if value)
 
-    def _may_be_misdated(self, *values):
-        return any(self._times.get(value, inf) <= self._misdated_at for value in values if value)
+    def _may_be_misdated(self, topic, *values):
+        misdated_at = max(self._misdated_at, self._restored_at.get(topic, -inf))
+        return any(self._times.get(value, inf) <= misdated_at for value in values if value)
 
     def _has_missed_will(self, role, topic, held, current):
         is_from_earlier_run = self._times.get(held, inf) < self._times.get(current, inf) < role.started_at
@@ -559,7 +602,9 @@ class StateScenario:
 
     def _differ(self, topic, reader, value, current):
         has_come_due = any(self._postdated.get(one, inf) <= self._world.now for one in (value, current))
-        is_doubtful = self._has_shared_will(topic, value, current) and self._may_be_misdated(value, current)
+        is_doubtful = self._has_shared_will(topic, value, current) and self._may_be_misdated(
+            topic, value, current
+        )
         kind = "wrong clock" if has_come_due or is_doubtful else self._disputes.get(topic)
         self._report("state", f"{reader} has {value} on {topic}, but `get` has {current}", kind)
 

@@ -48,7 +48,8 @@ class Stream:
         self.newest = None
         """The last message on the shared topic, and the newest one by `sent`."""
         self._unexplained_repeats = 0
-        self.longest_delay = 0.0
+        self.delays = []
+        """The seconds that each message took."""
         self._skipped = 0
         self._live_count = 0
         self._timestamps = {}
@@ -60,6 +61,7 @@ class Stream:
         self._counting = set()
         self._repeated_at = {}
         self._met_at = {}
+        self._heard_at = {}
         self.opened_at = run.scenario.now
         self.closed_at = inf
         run.all_streams.append(self)
@@ -125,12 +127,13 @@ class Stream:
             self._check_waited(message, key, number)
             self._check_gap(message, key, number, sent_at)
             self.last[key] = number
+            self._heard_at[key] = scenario.now
         elif not (message.kept and not message.stored and self._may_repeat(publisher, topic, number)):
             self._fail("order", message, number, last)
 
     def _check_age(self, message, publisher, sent_at):
         age = self._scenario.now - sent_at
-        self.longest_delay = max(self.longest_delay, age)
+        self.delays.append(age)
         if self._max_age is not None and age > self._max_age + self._scenario.invariants.clock_error:
             what = f"{message.topic} of {publisher.name}{_flags(message)}"
             self._scenario.timeline.violation(
@@ -237,7 +240,8 @@ class Stream:
             self._skipped += number - self.last[key] - 1
         skips = self.subscription.latest or self._max_age is not None
         if key in self._counting and not (skips or message.stored):
-            if reported != number - self.last[key] - 1:
+            gap = number - self.last[key] - 1
+            if reported != gap and not (reported < gap and self._was_warned(key)):
                 self._fail("count", message, number, self.last[key])
         elif key not in self.last and not skips and self._was_open_before(*key) and reported < number:
             self._fail("new topics", message, number, -1)
@@ -245,6 +249,13 @@ class Stream:
         is_unclear = is_mixed and sent_at < self._met_at.get(key[0], inf)
         if not (message.stored or is_unclear):
             self._counting.add(key)
+
+    def _was_warned(self, key):
+        """Return whether an outage has interrupted its first catch-up, and it has warned of uncounted losses."""
+        publisher, _ = key
+        warning = self.run.name, self.subscription.pattern, publisher.name
+        is_warned = warning in self._scenario.timeline.uncounted
+        return is_warned and self._heard_at[key] < self._met_at[publisher] + self._scenario.invariants.slack
 
     def _was_open_before(self, publisher, topic):
         """Return whether a topic began while this subscription was established, whatever has happened since."""

@@ -17,6 +17,7 @@ class Timeline(logging.Handler):
         violations: the first description of each violated invariant.
         accepted: the same for each kind of disagreement that the manual admits.
         warned: the names of the processes that have logged a warning, other than that their mesh is open.
+        uncounted: the process, pattern and publisher of each warning that a subscription cannot count all its losses.
     """
 
     def __init__(self, world, folder, *, prints, prints_packets=False):
@@ -24,6 +25,7 @@ class Timeline(logging.Handler):
         self.violations = {}
         self.accepted = {}
         self.warned = set()
+        self.uncounted = set()
         self.digest = 0
         self._world = world
         self._folder = str(folder)
@@ -54,6 +56,8 @@ class Timeline(logging.Handler):
             self.show(f"    {name} {record.levelname} {record.name}: {self.format(record)}")
         if record.levelno >= logging.WARNING and "is open and unprotected" not in record.getMessage():
             self.warned.add(name)
+        if "than it counts as missed" in str(record.msg):
+            self.uncounted.add((name, *record.args))
         if record.levelno >= logging.ERROR and record.exc_info:
             self.error(name, record.exc_info[1])
         elif record.levelno >= logging.ERROR:
