@@ -88,6 +88,7 @@ class PeerDriver(MembershipHost, ABC):
         self.hold = PeerHold(is_active=config.trust is not None and config.trust.enforces_permissions)
         self.publishers = Publishers(self.table, self._topics_for_peers)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
+        self._is_stopped = False
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
 
     def _topics_for_peers(self) -> Topics | None:
@@ -103,6 +104,7 @@ class PeerDriver(MembershipHost, ABC):
 
     def stop(self) -> None:
         """Stop watching peers."""
+        self._is_stopped = True
         self.timer.cancel()
         self.arrivals.close()
         for tasks in self._background.values():
@@ -119,6 +121,8 @@ class PeerDriver(MembershipHost, ABC):
 
     def _spawn(self, kind: str, key: object, work: Callable[[], Awaitable[None]], limit: float = inf) -> None:
         """Run a task until the node stops, unless one of its kind has the same key, or `limit` of them are running."""
+        if self._is_stopped:
+            return  # A connection may still fail while the node closes, and nothing would cancel this task.
 
         async def run() -> None:
             with contained(kind):

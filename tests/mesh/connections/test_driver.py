@@ -44,3 +44,13 @@ async def test_questions_for_the_owner_count_against_the_limit(enter, monkeypatc
             driver.check_port(place, 30.0, UUID(int=number), results.put_nowait)
         assert [await results.get() for _ in range(10)] == [None] * 10
     assert most <= 3
+
+
+async def test_no_check_starts_once_the_node_is_stopping(enter) -> None:
+    driver = (await enter("a"))._running.connections
+    driver.stop()
+    before = asyncio.all_tasks()
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        place = Place("127.0.0.1", listening.getsockname()[1], "lo", 1)
+        driver.check_port(place, 30.0, None, lambda _failure: None)
+        assert asyncio.all_tasks() == before
