@@ -284,3 +284,11 @@ def cancelled_handler_continues():
 @_bug("last write", "--state", first_seed=5)
 def values_are_ranked_by_timestamp():
     _replace("covey.mesh.topics.current:sent_of", lambda message: message.published)
+
+
+@_bug("convergence", "--state", first_seed=7)
+def keepers_ignore_each_other():
+    def add(original, store, rows):
+        return original(store, [row for row in rows if row.role.name != "COPY"])
+
+    _wrap("covey.mesh.topics.storage.store:MessageStore.add", add)

@@ -67,10 +67,47 @@ def test_seeds_keep_every_promise(seeds):
     assert "accepted (" not in output  # Many of these seeds have found faults that only a wrong clock shows.
 
 
-def test_an_accepted_disagreement_is_reported_without_failing(explore_forked):
-    output = explore_forked("--seeds", 3067, "--state")
-    assert "    accepted (missed will): " in output
-    assert "0 of 1 seeds broke a promise\nSeeds with disagreements of the accepted kinds: 3067" in output
+@pytest.mark.parametrize(
+    ("seed", "kind"), [(1231, "shared last words"), (3067, "missed will"), (31101, "stored will")]
+)
+def test_an_accepted_disagreement_is_reported_without_failing(explore_forked, seed, kind):
+    output = explore_forked("--seeds", seed, "--state")
+    assert f"    accepted ({kind}): " in output
+    assert f"0 of 1 seeds broke a promise\nSeeds with disagreements of the accepted kinds: {seed}" in output
+
+
+_EXCUSED_BY_CLOCKS = """
+import sys
+from tests.simulation.__main__ import StateScenario, main
+
+async def play(scenario):
+    if not scenario._has_right_clocks:
+        scenario._timeline.accept("wrong clock", "excused")
+    elif scenario._world.seed == 1:
+        scenario._timeline.violation("state", "it still disagrees")
+    elif scenario._world.seed == 2:
+        scenario._timeline.accept("missed will", "the manual states it")
+
+StateScenario.play = play
+sys.exit(main())
+"""
+
+
+def test_a_seed_that_wrong_clocks_excuse_fails_if_it_disagrees_with_right_ones():
+    command = [sys.executable, "-c", _EXCUSED_BY_CLOCKS, "--seeds", "1-3", "--state", "--processes", "1"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert "    state: with --right-clocks, at 0.0 s, it still disagrees" in done.stdout
+    assert "1 of 3 seeds broke a promise: 1\n" in done.stdout
+    assert done.returncode == 1
+
+
+def test_right_clocks_leave_the_other_faults_of_a_seed_the_same(explore_forked):
+    wrong, right = (
+        re.findall("FAULT (.*)", explore_forked("--seeds", 1231, "--state", *options))
+        for options in ([], ["--right-clocks"])
+    )
+    assert wrong != right
+    assert [fault for fault in wrong if not re.search("clock|1970", fault)] == right
 
 
 @pytest.mark.parametrize("mode", further_seeds_repeat(MODES, first=1))
