@@ -1,10 +1,12 @@
-"""Creates and stores a member's keys, certificate and membership in a mesh with an authority."""
+"""Creates, stores and replaces a member's keys, certificate and membership."""
 
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import count
 from typing import Any
 
 import click
@@ -32,6 +34,7 @@ from covey.system.entries import make_folders
 from covey.system.files import locked as locked_folder
 from covey.system.shell import shell_command
 from covey.tools.certificates import date, document_in, permissions_of, read_document, write_document
+from covey.tools.output import write_notice
 from covey.tools.passphrases import Passphrases
 
 
@@ -132,6 +135,20 @@ def save_membership(
         remember_authority(directory, membership.authority)
         write_document(MEMBERSHIP_TITLE, data, os.path.join(directory, MEMBERSHIP_FILE), rotation)
     return membership, directory
+
+
+def backup_suffix(paths: Sequence[str]) -> str:
+    """Return a suffix with the current time, under which none of these files has a backup yet."""
+    stamp = time.strftime("%Y%m%dT%H%M%S")
+    suffixes = (f".{stamp}-{number}" if number else f".{stamp}" for number in count())
+    return next(end for end in suffixes if not any(os.path.lexists(path + end) for path in paths))
+
+
+def report_restart(mesh: str) -> None:
+    """Say that running programs keep using a membership that has been replaced."""
+    write_notice(
+        f"restart all running programs of the mesh {mesh!r}: until then, former members still have access to them"
+    )
 
 
 def _folder_of_request(certificate: Certificate) -> str:

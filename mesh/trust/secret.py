@@ -8,6 +8,7 @@ import os
 import time
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 _TAG_SIZE = 16
 _NAME_SIZE = 16
+_REMINDER_INTERVAL = 600.0
+"""Seconds between warnings that the secret's file has been replaced."""
 
 
 @built_in
@@ -60,8 +63,10 @@ class SecretTrust(MeshTrust, Trust):
         """The secrets that this node has used; its file has another only if that was replaced by hand."""
         self._remember(secret, *self._used)
         self._is_replaced = False
-        self._modified = 0
-        """Modification time of the secret's file when it was last read."""
+        self._next_reminder = -inf
+        """The loop's time from which a replaced file is reported again."""
+        self._version: tuple[int, ...] = ()
+        """The inode and timestamps of the secret's file when it was last read."""
         self._saved = secret.successor
         self._shared: Successor | None = None
         """The successor that was last offered to the machine's membership."""
@@ -196,8 +201,9 @@ class SecretTrust(MeshTrust, Trust):
 
     async def _sync_file(self, listener: TrustListener) -> bool:
         """Read the secret's file, then save what it lacks; return whether it had news for the peers."""
-        self._modified, stored = await asyncio.to_thread(self._read)
+        self._version, stored = await asyncio.to_thread(self._read)
         is_news = self._merge(stored, listener)
+        self._warn_if_replaced()
         if (successor := self._secret.successor) != self._saved:
             await asyncio.to_thread(self._save)
             self._saved = successor
@@ -218,12 +224,15 @@ class SecretTrust(MeshTrust, Trust):
             if shared.take_from(self._secret, time.time()):
                 shared.save_rotation()
 
-    def _read(self) -> tuple[int, Secret | None]:
-        """Return the modification time of the secret's file, and its content if that has changed."""
+    def _read(self) -> tuple[tuple[int, ...], Secret | None]:
+        """Return the version of the secret's file, and its content if that has changed."""
         with contextlib.suppress(KeyFileError, OSError):
-            if (modified := os.stat(self._secret.path).st_mtime_ns) != self._modified:
-                return modified, Secret.load(self._secret.path)
-        return self._modified, None
+            status = os.stat(self._secret.path)
+            # Deployment tools may give the new file the modification time of the old one.
+            version = (status.st_ino, status.st_mtime_ns, status.st_ctime_ns)
+            if version != self._version:
+                return version, Secret.load(self._secret.path)
+        return self._version, None
 
     def _merge(self, stored: Secret | None, listener: TrustListener) -> bool:
         """Adopt what `covey secret rotate` has added, so that saving cannot undo it; return whether it is news."""
@@ -234,12 +243,33 @@ class SecretTrust(MeshTrust, Trust):
             self._is_replaced = stored not in self._file_secrets
             if self._secret.successor == stored.successor:
                 self._saved = stored.successor
+            elif self._is_outdated(stored, now):
+                self._saved = None
         return is_news
 
+    def _is_outdated(self, stored: Secret, now: float) -> bool:
+        """Whether the file lacks our next secret, for example because it was restored from a backup."""
+        successor = self._secret.successor
+        if successor is None or stored == Secret(successor.value):
+            return False
+        # A successor that is not due may only seem so because this machine's clock is wrong.
+        return stored.successor is None or stored.successor.is_due(now)
+
+    def _warn_if_replaced(self) -> None:
+        now = asyncio.get_running_loop().time()
+        if not self._is_replaced:
+            self._next_reminder = -inf
+        elif now >= self._next_reminder:
+            self._next_reminder = now + _REMINDER_INTERVAL
+            _log.warning(
+                "the secret in %s has been replaced, but this program still uses the old one: former members of "
+                "mesh %r have access until you restart it",
+                self._secret.path,
+                self._mesh,
+            )
+
     def _save(self) -> None:
-        if self._is_replaced:
-            # Saving would let the members of the old secret back in.
-            _log.warning("%s has a different secret now; restart this node to use it", self._secret.path)
+        if self._is_replaced:  # Saving would let the members of the old secret back in.
             return
         try:
             path = self._secret.save_rotation()

@@ -22,6 +22,7 @@ from covey.security.member_files import (
     find_store,
     make_folder,
     membership_advice,
+    memberships,
     modes_in,
     secret_path,
     seeds_in,
@@ -30,6 +31,8 @@ from covey.security.member_files import (
 from covey.security.secret import Secret
 from covey.security.trust.certificate import document_text
 from covey.security.trust.membership import MEMBERSHIP_TITLE, JoinRequest
+from covey.system.files import locked
+from covey.system.shell import shell_command
 from covey.tools.advice import printable
 from covey.tools.certificates import (
     authority_folder,
@@ -41,7 +44,7 @@ from covey.tools.certificates import (
     report_withdrawn,
 )
 from covey.tools.durations import Duration
-from covey.tools.membership import certificate_for
+from covey.tools.membership import backup_suffix, certificate_for, report_restart
 from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument, ports_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.pairing.channel import PairingChannel
@@ -68,6 +71,12 @@ _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service
     help="The mesh's secret. Default: where `covey join` puts it.",
 )
 @click.option("--new", "is_new", is_flag=True, help="Start a new mesh: create its secret here.")
+@click.option(
+    "--replace",
+    "replaces",
+    is_flag=True,
+    help="With --new: replace the mesh's secret, to remove a machine; a backup is kept.",
+)
 @store_options
 @click.option(
     "--authority",
@@ -116,6 +125,7 @@ def command(
     store: Store,
     *,
     is_new: bool,
+    replaces: bool,
     as_json: bool,
     **given: Any,
 ) -> int:
@@ -123,8 +133,15 @@ def command(
 
     Prints the command for the new machine, and waits up to ten minutes for it to join. The code is valid for
     one machine and one attempt.
+
+    To remove a machine from a mesh with a secret, use --new --replace, run `covey join CODE --replace` on each machine
+    that stays, and restart all programs.
     """
     approval = None
+    if replaces and not is_new:
+        raise click.UsageError(
+            "--replace needs --new; to pass on a secret that is already replaced, omit both"
+        )
     if store.scope == "machine" and (authority or secret_file):
         raise click.UsageError(f"give either --system or {'--authority' if authority else '--secret-file'}")
     if authority is not None:
@@ -140,7 +157,12 @@ def command(
         interfaces = TEST_INTERFACES
     offer.check()
     if approval is None:
-        secret = _new_secret(secret_file, mesh, store) if is_new else _load_secret(secret_file, mesh, store)
+        if replaces:
+            secret = _replace_secret(secret_file, mesh, store)
+        elif is_new:
+            secret = _new_secret(secret_file, mesh, store)
+        else:
+            secret = _load_secret(secret_file, mesh, store)
         offer = replace(offer, secret=secret.text())
     rendezvous_points = _rendezvous_points(offer)
     return run_interruptible(
@@ -158,7 +180,10 @@ def _stored_seeds(mesh: str, store: Store) -> tuple[str, ...]:
 
 def _new_secret(path: str | None, mesh: str, store: Store) -> Secret:
     if path is not None and os.path.lexists(path):
-        raise click.UsageError(f"{path} already exists; to invite a machine with that secret, omit --new")
+        raise click.UsageError(
+            f"{path} already exists; to invite a machine with that secret, omit --new; "
+            "for removing a machine, replace the secret: add --replace"
+        )
     secret = Secret.generate()
     is_stored = path is None
     if path is None:
@@ -173,15 +198,69 @@ def _new_secret(path: str | None, mesh: str, store: Store) -> Secret:
 
 def _refuse_second_mesh(mesh: str, store: Store) -> None:
     """Refuse to create a mesh that would replace or hide a membership of the same name."""
-    if store.scope == "user":
-        with suppress(StoreHidden):
-            store = find_store(mesh) or store
+    store = _store_in_use(mesh, store)
     if modes := modes_in(store.folder(mesh)):
         options = mesh_argument(mesh) if "secret" in modes else " --authority DIR"
+        removal = _replace_command(mesh, store) if "secret" in modes else "covey authority revoke NAME"
         raise click.UsageError(
             f"{store.holder} is already a member of {mesh!r}. To invite another machine: covey invite{options}; "
-            "for a second mesh: covey invite --new --mesh NAME"
+            f"for a second mesh: covey invite --new --mesh NAME; for removing a machine: {removal}"
         )
+
+
+def _store_in_use(mesh: str, store: Store) -> Store:
+    """Return the store whose membership applies, which may be another one if this account has none."""
+    if store.scope == "user":
+        with suppress(StoreHidden):
+            return find_store(mesh) or store
+    return store
+
+
+def _replace_command(mesh: str, store: Store) -> str:
+    command = f"covey invite --new --replace{mesh_argument(mesh)}"
+    if store.scope == "machine":
+        return f"sudo {command} --system"
+    return f"{command} (without sudo)" if store.scope == "sudo" else command
+
+
+def _replace_secret(given: str | None, mesh: str, store: Store) -> Secret:
+    """Write a new secret in place of the old one, and keep a backup."""
+    path = given or os.path.join(store.folder(mesh), SECRET_FILE)
+    if not os.path.lexists(path):
+        if given is None and _store_in_use(mesh, store) == store and not modes_in(store.folder(mesh)):
+            _refuse_other_membership(mesh)
+        return _new_secret(given, mesh, store)
+    secret = Secret.generate()
+    with locked(os.path.dirname(os.path.abspath(path))):
+        backup = path + backup_suffix([path])
+        # The file is overwritten, not moved: it keeps its owner, and no starting node finds the mesh open.
+        Secret.load(path).save(backup)
+        secret.save(path, overwrite=True)
+    write_notice(f"replaced the secret of {mesh}: {path}; the old one is in {backup}")
+    write_notice(
+        "each machine that stays needs the new one: covey join CODE --replace; "
+        f"for further codes: covey invite{_source_options(given, mesh, store)}"
+    )
+    report_restart(mesh)
+    if given is None:
+        report_access(store, mesh)
+    return secret
+
+
+def _refuse_other_membership(mesh: str) -> None:
+    """Refuse to create a secret if --mesh or --system probably selects the wrong one, which would remove nobody."""
+    if others := memberships():
+        listed = ", ".join(f"{name!r} of {store.holder}" for name, store in others.items())
+        raise click.UsageError(
+            f"there is no secret of {mesh!r} to replace here; the memberships are {listed}. "
+            "Select one with --mesh and --system, or omit --replace for a new mesh"
+        )
+
+
+def _source_options(path: str | None, mesh: str, store: Store) -> str:
+    if path is not None:
+        return f"{mesh_argument(mesh)} --secret-file {shell_command(path)}"
+    return mesh_argument(mesh) + (" --system" if store.scope == "machine" else "")
 
 
 def _load_secret(path: str | None, mesh: str, store: Store) -> Secret:

@@ -38,7 +38,7 @@ from covey.tools.certificates import (
     write_document,
 )
 from covey.tools.durations import Duration
-from covey.tools.membership import certificate_for, member_keys, save_membership
+from covey.tools.membership import certificate_for, member_keys, report_restart, save_membership
 from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument
 from covey.tools.output import show_fields, write_json, write_line, write_notice
 from covey.tools.pairing.code import Code, normalized
@@ -69,6 +69,8 @@ def command() -> None:
     The membership belongs to this account, also under sudo. For services and other accounts, store it for the whole
     machine: sudo covey join --system CODE
 
+    If the secret was replaced to remove a machine, replace it here too: covey join CODE --replace
+
     Without a code, a mesh with an authority takes three steps: run `covey join request` on the new machine. The
     authority's owner approves it with `covey join approve`. Then run `covey join accept` on the machine with the
     returned membership.
@@ -81,7 +83,7 @@ def command() -> None:
 @click.option(
     "--replace",
     is_flag=True,
-    help="Replace the membership of a different mesh with the same name; a backup is kept.",
+    help="Replace the stored membership, such as the old secret after removing a machine; a backup is kept.",
 )
 @store_options
 @interface_option
@@ -129,6 +131,8 @@ def _report_joined(joined: NewMember, store: Store, *, as_json: bool) -> None:
         if joined.former:
             write_notice(f"the previous membership was moved to {printable(joined.former)}")
         write_line(printable(f"{store.holder} is a member of the mesh {joined.mesh!r}"))
+    if joined.former:
+        report_restart(joined.mesh)
     report_access(store, joined.mesh)
     if not as_json:
         write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
@@ -234,13 +238,14 @@ def approve(
         write_document(MEMBERSHIP_TITLE, issuer.issue(certificate, now), target, issuer.rotation_data)
     if as_json:
         write_json({**certificate_fields(certificate), "membership": target})
-    elif target != STANDARD_INPUT:
+        return
+    if target != STANDARD_INPUT:
         show_fields({**certificate_fields(certificate), "membership": target})
         hint = f"covey join accept {shell_command(target)}"
         write_notice(f"on that machine: {hint} (the file contains no secrets)")
-        report_unlimited(certificate)
-        report_withdrawn(issuer)
-        report_namesakes(issuer, certificate)
+    report_unlimited(certificate)
+    report_withdrawn(issuer)
+    report_namesakes(issuer, certificate)
 
 
 @command.command()

@@ -54,7 +54,7 @@ def command(name: str | None, mesh: str | None, *, system: bool, yes: bool, as_j
     """Delete this account's secret or keys for MESH.
 
     Nodes that are running stay in the mesh until they stop. The other members are not told: to exclude a machine that
-    may have kept a copy, revoke it or create a new secret.
+    may have kept a copy, revoke it or replace the secret: covey invite --new --replace
     """
     if name and mesh and name != mesh:
         raise click.UsageError("give either MESH or --mesh")

@@ -7,8 +7,10 @@ import time
 
 import click
 
+from covey.errors import KeyFileError
 from covey.security.secret import MAX_OVERLAP, Secret, Successor
 from covey.system.files import locked
+from covey.system.shell import shell_command
 from covey.tools.certificates import date
 from covey.tools.durations import Duration
 from covey.tools.output import write_notice
@@ -29,6 +31,10 @@ def new(file: str) -> None:
 
     Copy FILE to the other hosts over a channel that you trust. An existing file is never overwritten.
     """
+    if os.path.isfile(file):
+        command = shell_command("covey", "invite", "--new", "--replace", "--secret-file", file)
+        advice = f"choose another name; for removing a machine, replace the secret: {command}"
+        raise KeyFileError(file, "already exists; not overwritten", advice)
     Secret.generate().save(file)
     click.echo(f"{file}: new secret created; start each node with --secret-file and this file")
 
@@ -52,7 +58,7 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
 
     Leave a node running with FILE: it sends the new secret to all others, which add it to their own files. After the
     overlap all nodes use the new secret. This does not remove any machine, because all current members receive it. To
-    remove a machine, create a new secret and copy it by hand.
+    remove a machine, use `covey invite --new --replace`.
     """
     if overlap > MAX_OVERLAP:
         raise click.UsageError("--overlap: at most a year")

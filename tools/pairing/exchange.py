@@ -8,7 +8,6 @@ import time
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import count
 from typing import ClassVar, Final
 
 import msgspec
@@ -31,8 +30,9 @@ from covey.security.secret import Secret
 from covey.security.trust.authority import MEMBERSHIP_FILE, REQUEST_FILE, REVOCATIONS_FILE
 from covey.security.trust.membership import MEMBERSHIP_TITLE, REQUEST_TITLE, JoinRequest, Membership
 from covey.system.files import locked
+from covey.system.shell import shell_command
 from covey.tools.certificates import document_in, write_document
-from covey.tools.membership import OtherAuthority, member_keys, save_membership
+from covey.tools.membership import OtherAuthority, backup_suffix, member_keys, save_membership
 from covey.tools.passphrases import Passphrases
 from covey.values import Value
 
@@ -95,7 +95,8 @@ class AlreadyMember(CoveyError):
         super().__init__(
             f"{store.holder} already has a different membership of a mesh named {mesh!r}, in {store.folder(mesh)}; "
             "it was not changed. To leave that mesh for this one, ask for a new code and run: "
-            f"covey join {'--system ' if store.scope == 'machine' else ''}--replace CODE"
+            f"covey join {'--system ' if store.scope == 'machine' else ''}--replace CODE. "
+            "That also applies if the secret was replaced for removing a machine"
         )
 
 
@@ -166,8 +167,17 @@ async def receive_membership(
             joined = await asyncio.to_thread(_store_membership, offer, text, store, replace=replace)
         await channel.send(_STORED)
     except (EOFError, ConnectionError) as error:
-        raise ProtocolError("the inviting machine closed the connection; see its output") from error
+        raise ProtocolError(_explain_closing(offer, store)) from error
     return joined
+
+
+def _explain_closing(offer: SecretOffer, store: Store) -> str:
+    text = "the inviting machine closed the connection; see its output"
+    if offer.secret:
+        return text
+    scope = ["--system"] if store.scope == "machine" else []
+    request = shell_command("covey", "join", "request", "--new-keys", "--mesh", offer.mesh, *scope)
+    return f"{text}. If this machine was revoked, it needs new keys before it gets a new code: {request}"
 
 
 take = receive_membership
@@ -233,9 +243,7 @@ def _store_membership(offer: SecretOffer, text: str, store: Store, *, replace: b
 def _backed_up(folder: str, names: Iterable[str]) -> Iterator[str]:
     """Back up the files that exist, and restore them if the block fails. Yield the first backup, if any."""
     paths = [path for name in names if os.path.lexists(path := os.path.join(folder, name))]
-    stamp = time.strftime("%Y%m%dT%H%M%S")
-    suffixes = (f".{stamp}-{number}" if number else f".{stamp}" for number in count())
-    suffix = next(end for end in suffixes if not any(os.path.lexists(path + end) for path in paths))
+    suffix = backup_suffix(paths)
     moved = []
     try:
         for path in paths:

@@ -74,6 +74,35 @@ async def test_replace_keeps_a_backup_of_the_previous_secret(machine, tmp_path):
     status, output, errors = await outcome(await machine("cellar", "join", code, "--replace", "--json"))
     assert status == 0, errors
     assert covey.Secret.load(json.loads(output)["former"]) == former
+    assert "restart all running programs" in errors
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+async def test_new_with_replace_replaces_the_secret_and_keeps_a_backup(machine, tmp_path, is_stored):
+    path = tmp_path / "kitchen/covey/lab/secret"
+    path.parent.mkdir(parents=True)
+    former = covey.Secret.generate()
+    former.save(path)
+    options = ["--new", "--mesh", "lab", *([] if is_stored else ["--secret-file", str(path)])]
+    status, _, errors = await outcome(await machine("kitchen", "invite", *options))
+    assert (status, "--replace" in errors, covey.Secret.load(path)) == (2, True, former)
+    inviting, (code,) = await invite(machine, *options, "--replace")
+    await outcome(await machine("cellar", "join", code))
+    assert "restart all running programs" in (await outcome(inviting))[2]
+    assert covey.Secret.load(tmp_path / "cellar/covey/lab/secret") == covey.Secret.load(path) != former
+    assert [covey.Secret.load(backup) for backup in path.parent.glob("secret.*")] == [former]
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"), [(["--new"], "Select one with --mesh"), (["--mesh", "lab"], "needs --new")]
+)
+async def test_replace_changes_nothing_if_it_would_remove_nobody(machine, tmp_path, options, advice):
+    path = tmp_path / "kitchen/covey/lab/secret"
+    path.parent.mkdir(parents=True)
+    covey.Secret.generate().save(path)
+    status, _, errors = await outcome(await machine("kitchen", "invite", "--replace", *options))
+    assert (status, advice in errors) == (2, True)
+    assert list((tmp_path / "kitchen").rglob("secret*")) == [path]
 
 
 async def test_an_authority_certifies_the_new_machine(machine, tmp_path, monkeypatch):
