@@ -246,6 +246,9 @@ class NodeGroup:
             self._receive_only.add(member)
             self.keys.receiver.forget(member)
         self._enqueue(self.keys.welcome(member, may_speak=may_send))
+        if may_send and member not in self.keys.senders:
+            # We discard a sender's keys while its certificate is invalid, and it may never have seen us leave.
+            self._enqueue([(member, self.keys.asking())])
 
     def _apply_certificate(self, public_key: bytes | None) -> None:
         """Apply the new certificate of the member with this key; None means this node."""

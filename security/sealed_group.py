@@ -66,7 +66,7 @@ class SealedGroup:
         self.name = name
         self._encoded_name = encoded
         self.sender = GroupSender(encoded, _CIPHERS[chosen], os.urandom, Ed25519Signer() if sign else None)
-        self.receiver = GroupReceiver(encoded, verify, self.sender.is_member)
+        self.receiver = GroupReceiver(encoded, verify, self.sender.is_member, self.sender.has_sealed_with)
         self._watchers: list[Callable[[], None]] = []
         self.on_refused: Refusal | None = None
         """Called when records were refused."""

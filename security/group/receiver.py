@@ -105,11 +105,15 @@ class _Epoch:
 class GroupReceiver:
     """Opens the records of senders whose keys it has received.
 
-    Keys of other senders are stored too, because they may become members later.
+    Keys of other senders are stored too, because they may become members later. `is_own` recognizes the key ids of
+    this process's own sender, whose records return by multicast loopback.
     """
 
-    def __init__(self, group: bytes, verify: Verify, is_member: Callable[[str], bool]) -> None:
+    def __init__(
+        self, group: bytes, verify: Verify, is_member: Callable[[str], bool], is_own: Callable[[bytes], bool]
+    ) -> None:
         self._is_member = is_member
+        self._is_own = is_own
         self._group = group
         self._verify = verify
         self._by_id: dict[bytes, tuple[_Epoch, ...]] = {}
@@ -198,8 +202,11 @@ class GroupReceiver:
         if len(record) < OVERHEAD or record[0] >> 4 != VERSION:
             self._forged += 1
             return []
-        known = self._by_id.get(HEADER.unpack_from(record)[2])
+        key_id = HEADER.unpack_from(record)[2]
+        known = self._by_id.get(key_id)
         if known is None:
+            if self._is_own(key_id):
+                return []
             self._buffer(record, now)
             return None
         epochs = tuple([epoch for epoch in known if self._is_member(epoch.sender)])

@@ -30,6 +30,8 @@ EPOCH_LIFETIME: Final = 300.0
 SWITCH_AFTER: Final = 1.0
 """Maximum time in seconds that a sender waits for members to acknowledge the keys of its next epoch."""
 
+_MAX_USED_KEY_IDS = 256
+"""Number of its latest key ids by which a sender recognizes its own records."""
 _LABEL = b"covey sealed multicast 1 signature"
 _process = object()
 """A different object in each forked process."""
@@ -75,6 +77,7 @@ class GroupSender:
         self._process = _process
         self._members: dict[str, None] = {}
         self._outgoing: deque[tuple[str, bytes]] = deque()
+        self._used_key_ids: deque[bytes] = deque(maxlen=_MAX_USED_KEY_IDS)
         self._current = self._new_epoch()
         self._next: _OwnEpoch | None = None
         self._unacknowledged: set[str] = set()
@@ -95,6 +98,10 @@ class GroupSender:
     def is_member(self, name: str) -> bool:
         """Whether `name` is a member that gets the keys."""
         return name in self._members
+
+    def has_sealed_with(self, key_id: bytes) -> bool:
+        """Whether this sender has recently sealed records with the key that has this id."""
+        return key_id in self._used_key_ids
 
     @property
     def is_renewing(self) -> bool:
@@ -218,7 +225,9 @@ class GroupSender:
         current = self._current
         number = self._number
         self._number = number + 1
-        current.is_used = True
+        if not current.is_used:
+            current.is_used = True
+            self._used_key_ids.appendleft(current.generation.key_id)
         header = current.generation.header(number, is_signed=self._signer is not None)
         if self._signer is not None:
             content += self._signer.sign(_LABEL + header + content)

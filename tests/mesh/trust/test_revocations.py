@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from covey.errors import CallRefused, PermissionDenied, ProviderGone
 from covey.mesh import Call, Joined, Left, Node, Offence, Offered, Refused, Shout, Withdrew
@@ -18,6 +19,7 @@ from covey.mesh.sealed_group import NodeGroup
 from covey.security.group.messages import pack
 from covey.security.trust.authority import REVOCATIONS_FILE
 from covey.security.trust.certificate import REVOCATIONS_TITLE
+from covey.security.trust.membership import MEMBERSHIP_FILE, MEMBERSHIP_TITLE
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor
@@ -235,3 +237,26 @@ async def test_a_receive_only_member_of_a_sealed_group_has_no_sending_keys(
         await until_true(third, lambda: not third.keys.members)
         await until_true(first, lambda: len(first.keys.members) == 1)
         assert hear(first, say(third, b"3")) is None
+
+
+async def test_a_sealed_sender_is_heard_again_when_its_certificate_follows_the_list(
+    ca: CertificateAuthority, enter: Callable[..., Any]
+) -> None:
+    a, sender = await enter("a"), await enter("sender")
+    await asyncio.gather(*(node.wait_for_peers(1, timeout=60) for node in (a, sender)))
+    async with (
+        asyncio.timeout(60),
+        a.sealed_group("weather") as first,
+        sender.sealed_group("weather") as second,
+    ):
+        await asyncio.gather(first.wait_members(), second.wait_members())
+        narrower = replace(
+            sender._config.trust.certificate, serial=bytes(8), permissions=Permissions(publish=NOTHING)
+        )
+        membership = ca.issuer.issue(narrower)
+        (ca.folder / "a" / REVOCATIONS_FILE).write_text(
+            enarmor(REVOCATIONS_TITLE, ca.issuer.revocations().encode())
+        )
+        await until_true(first, lambda: not first.keys.senders)
+        (ca.folder / "sender" / MEMBERSHIP_FILE).write_text(enarmor(MEMBERSHIP_TITLE, membership))
+        await until_true(first, lambda: hear(first, say(second, b"1")))

@@ -432,3 +432,13 @@ def test_a_copy_uses_its_own_keys(copied: Callable[[GroupSender], GroupSender]) 
     assert [open_record(members["b"], record) for record in records] == [[MESSAGE], None, [MESSAGE], None]
     whole = copy.deepcopy(members["a"])
     assert _names(seal(whole))[:8] != _names(seal(members["a"]))[:8]
+
+
+def test_a_sender_skips_its_own_records_without_counting_them() -> None:
+    group = SealedGroup("weather")
+    first = group.sender.seal(pack([MESSAGE]), 0.0)
+    group.sender.renew(0.0)
+    second = group.sender.seal(pack([MESSAGE]), 0.0)
+    assert [group.receiver.open(record, 0.0) for record in (first, second)] == [[], []]
+    assert not group.receiver.waits
+    assert group.counts() == SealedGroup("weather").counts()
