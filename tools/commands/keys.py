@@ -10,7 +10,8 @@ from typing import Any
 
 import click
 
-from covey.errors import KeyFileError
+from covey.errors import KeyFileError, OptionError
+from covey.security.curve.certificate import decode_key
 from covey.security.curve.keys import SECRET_SUFFIX, CurveKeys, decode_public_key, load_public_key
 from covey.security.curve.protection import KeyInfo, Protection, describe, public_text, save_keys
 from covey.security.key_file import write_key_file
@@ -28,6 +29,9 @@ from covey.tools.passphrases import Passphrases, passphrase_options
 _OLD = ".old"
 _Z85_KEY_LENGTH = 40
 """Length of a public key in Z85."""
+_KEY_TEXT_LENGTHS = (_Z85_KEY_LENGTH, 2 * _Z85_KEY_LENGTH)
+"""A key as text is the CURVE key, optionally followed by the signing key."""
+_SIGNING_KEY = "covey-sign"
 
 
 class _KeyCommand(click.Command):
@@ -35,7 +39,9 @@ class _KeyCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Prefix such keys with a space, which `_unescape` removes."""
-        escaped = [f" {arg}" if arg.startswith("-") and len(arg) == _Z85_KEY_LENGTH else arg for arg in args]
+        escaped = [
+            f" {arg}" if arg.startswith("-") and len(arg) in _KEY_TEXT_LENGTHS else arg for arg in args
+        ]
         return super().parse_args(ctx, escaped)
 
 
@@ -79,10 +85,13 @@ def new(
 
 @command.command()
 @click.argument("file", type=click.Path())
-@click.option("--qr", is_flag=True, help="Also show the public key as a QR code.")
+@click.option("--qr", is_flag=True, help="Also show the text for `covey keys add` as a QR code.")
 @json_option
 def show(file: str, *, qr: bool, as_json: bool) -> None:
-    """Show the public key of a key pair or certificate, with its fingerprint for comparison."""
+    """Show the public key of a key pair or certificate, with its fingerprint for comparison.
+
+    `both_keys` is the text for `covey keys add`: the public key, followed by the public signing key.
+    """
     info = describe(file)
     show_fields(_fields(info), as_json=as_json)
     if qr:
@@ -116,7 +125,8 @@ def list_(directory: str, *, as_json: bool) -> None:
 def rotate(file: str, passphrases: Passphrases, *, as_json: bool) -> None:
     """Replace a key pair with a new one that has the same protection.
 
-    The old public key is saved as FILE.old, so that you can remove it from other machines.
+    The old public key is saved as FILE.old, so that you can remove it from other machines. Running programs keep the
+    old pair until you restart them.
     """
     with locked_folder(os.path.dirname(os.path.abspath(file))):
         old = describe(file)
@@ -130,7 +140,10 @@ def rotate(file: str, passphrases: Passphrases, *, as_json: bool) -> None:
             _replace(file, old, passphrases)
     show_fields(_fields(describe(file)), as_json=as_json)
     revoke_old = f"covey keys revoke {shell_command(file + _OLD)} --from DIR"
-    write_notice(f"copy {file} to the other machines, and remove the old key there: {revoke_old}")
+    write_notice(
+        f"copy {file} to the other machines, restart the programs that use this pair, and only then remove the old "
+        f"key there: {revoke_old}"
+    )
 
 
 @command.command(cls=_KeyCommand)
@@ -143,17 +156,18 @@ def revoke(key: str, directory: str) -> None:
     `covey authority revoke`.
     """
     key = _unescape(key)
-    found = [info for info in _certificates(directory) if _matches(info, key)]
-    if not found:
+    certificates = _certificates(directory)
+    keys = {info.public_key for info in certificates if _matches(info, key)}
+    if not keys:
         raise click.UsageError(
             f"no certificate in {directory} matches {key}; see `covey keys list {directory}`"
         )
-    keys = {info.public_key for info in found}
     if len(keys) > 1:
         raise click.UsageError(f"{key} matches {len(keys)} different keys; give the file or the key itself")
-    for info in found:
-        os.unlink(info.path)
-        click.echo(f"{info.path}: removed")
+    for info in certificates:
+        if info.public_key in keys:
+            os.unlink(info.path)
+            click.echo(f"{info.path}: removed")
 
 
 @command.command(cls=_KeyCommand)
@@ -161,17 +175,53 @@ def revoke(key: str, directory: str) -> None:
 @click.argument("file", type=click.Path())
 @click.option("--name", help="Name in the certificate. Default: FILE's base name.")
 def add(key: str, file: str, name: str | None) -> None:
-    """Write the certificate FILE for a public KEY, for example from a QR code: 40 characters, in 'single quotes'."""
-    if len(key) != _Z85_KEY_LENGTH and os.path.isfile(key):
+    """Write the certificate FILE for a public KEY, given in 'single quotes'.
+
+    For a member, KEY is `both_keys` of `covey keys show`, or the text of its QR code: 80 characters. For a libzmq
+    program, it is the public key alone: 40 characters.
+    """
+    key = _unescape(key)
+    if len(key) not in _KEY_TEXT_LENGTHS and os.path.isfile(key):
         raise click.UsageError(f"{key} is a file, not a KEY; copy {key.removesuffix('_secret')} to {file}")
     if os.path.isdir(file):
         raise click.UsageError(
             f"{file} is a directory; add the name of the certificate: {os.path.join(file, 'NAME')}"
         )
-    public = decode_public_key("key", _unescape(key))
-    text = public_text(public, {"name": name or os.path.basename(file)})
-    write_key_file(file, text, secret=False, overwrite=False)
+    public, signing_key = _decode_keys(key)
+    incomplete = _pin_without_signing_key(file, public) if signing_key else None
+    metadata = {} if incomplete is None else dict(incomplete.metadata)
+    metadata["name"] = name or metadata.get("name") or os.path.basename(file)
+    if signing_key:
+        metadata[_SIGNING_KEY] = signing_key.hex()
+    write_key_file(file, public_text(public, metadata), secret=False, overwrite=incomplete is not None)
     show_fields(_fields(describe(file)))
+    if not signing_key:
+        write_notice(
+            "this text lacks the signing key, without which a seed cannot relay for that machine. Unless it is a "
+            "libzmq program, repeat this command with `both_keys` from `covey keys show`"
+        )
+
+
+def _decode_keys(text: str) -> tuple[bytes, bytes]:
+    """Return the CURVE key and the signing key in a text; the latter is empty for the short form."""
+    if len(text) not in _KEY_TEXT_LENGTHS:
+        raise OptionError(
+            "key",
+            f"must have 80 characters (both_keys) or 40 characters (public_key), not {len(text)}; see covey keys show",
+        )
+    public = decode_public_key("key", text[:_Z85_KEY_LENGTH])
+    rest = text[_Z85_KEY_LENGTH:]
+    return public, decode_key("key", rest) if rest else b""
+
+
+def _pin_without_signing_key(file: str, public: bytes) -> KeyInfo | None:
+    """Return the certificate in a file if it is for this key and lacks the signing key."""
+    try:
+        info = describe(file)
+    except KeyFileError:
+        return None
+    is_pin = info.protection is Protection.NONE and info.public_key == public
+    return info if is_pin and not _both_keys(info) else None
 
 
 def _replace(file: str, old: KeyInfo, passphrases: Passphrases) -> None:
@@ -191,7 +241,7 @@ def _replace(file: str, old: KeyInfo, passphrases: Passphrases) -> None:
 
 def _metadata(name: str, keys: CurveKeys) -> dict[str, str]:
     created = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-    return {"name": name, "created": created, "covey-sign": Signer.of_member(keys).public_bytes.hex()}
+    return {"name": name, "created": created, _SIGNING_KEY: Signer.of_member(keys).public_bytes.hex()}
 
 
 def _files(directory: str) -> list[str]:
@@ -215,7 +265,9 @@ def _certificates(directory: str) -> list[KeyInfo]:
 
 
 def _matches(info: KeyInfo, key: str) -> bool:
-    if key in (_z85(info), info.metadata.get("name"), os.path.basename(info.path)):
+    if key in (info.metadata.get("name"), os.path.basename(info.path)):
+        return True
+    if len(key) in _KEY_TEXT_LENGTHS and key.startswith(_z85(info)):
         return True
     try:
         return load_public_key(key) == info.public_key
@@ -227,12 +279,22 @@ def _z85(info: KeyInfo) -> str:
     return encode_z85(info.public_key)
 
 
+def _both_keys(info: KeyInfo) -> str:
+    """Return the CURVE key and the signing key in Z85; empty if the certificate has no signing key."""
+    try:
+        signing_key = bytes.fromhex(info.metadata.get(_SIGNING_KEY, ""))
+    except ValueError:
+        return ""
+    return _z85(info) + encode_z85(signing_key) if len(signing_key) == len(info.public_key) else ""
+
+
 def _fields(info: KeyInfo) -> dict[str, Any]:
     fingerprint = Fingerprint.of(info.public_key)
     return {
         "file": info.path,
         "name": info.metadata.get("name", ""),
         "public_key": _z85(info),
+        "both_keys": _both_keys(info),
         "fingerprint": fingerprint.digits,
         "words": fingerprint.words,
         "protection": info.protection.value,
@@ -246,4 +308,4 @@ def _show_qr(info: KeyInfo) -> None:
 
     import segno
 
-    segno.make(_z85(info), micro=False).terminal(sys.stdout, compact=True)
+    segno.make(_both_keys(info) or _z85(info), micro=False).terminal(sys.stdout, compact=True)

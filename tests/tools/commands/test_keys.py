@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 
 from covey.security.curve.keys import CurveKeys, load_public_key
+from covey.security.trust.pinned import Pinned
+from covey.security.trust.signing import Signer
 from tests.tools.cli import TIMEOUT, covey_command, covey_environment, run_covey
 from tests.waiting import blocking_until
 
@@ -182,3 +184,31 @@ def test_a_passphrase_is_typed_at_the_terminal_though_the_input_is_a_pipe(
     os.close(terminal)
     os.close(inside)
     assert json.loads(output)["number"] == 1
+
+
+def test_revoking_by_a_file_name_removes_the_other_copies_too(tmp_path: Path) -> None:
+    pins = tmp_path / "pins"
+    pins.mkdir()
+    run_covey("keys", "new", str(tmp_path / "lab.key"))
+    for name in ("cellar", "cellar.bak"):
+        (pins / name).write_text((tmp_path / "lab.key").read_text())
+    assert run_covey("keys", "revoke", "cellar", "--from", str(pins)).returncode == 0
+    assert not list(pins.iterdir())
+
+
+def test_the_text_with_both_keys_pins_a_member_and_completes_a_short_pin(tmp_path: Path) -> None:
+    pins = tmp_path / "pins"
+    pins.mkdir(mode=0o700)
+    shown, other = (
+        json.loads(run_covey("keys", "new", str(tmp_path / name), "--json").stdout) for name in "ab"
+    )
+    keys = CurveKeys.load(tmp_path / "a")
+    short = run_covey("keys", "add", shown["public_key"], str(pins / "a"), "--name", "cellar")
+    assert (short.returncode, "lacks the signing key" in short.stderr) == (0, True)
+    assert run_covey("keys", "add", other["both_keys"], str(pins / "a")).returncode == 2
+    full = run_covey("keys", "add", shown["both_keys"], str(pins / "a"))
+    assert (full.returncode, full.stderr) == (0, "")
+    pin = Pinned(pins, keys).pins[keys.public_bytes]
+    assert (pin.name, pin.signing_key) == ("cellar", Signer.of_member(keys).public_bytes)
+    assert run_covey("keys", "revoke", shown["both_keys"], "--from", str(pins)).returncode == 0
+    assert not list(pins.iterdir())
