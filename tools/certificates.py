@@ -7,7 +7,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -36,6 +36,7 @@ from covey.tools.output import write_line, write_notice
 Command = Callable[..., Any]
 SUFFIX = ".authority"
 STANDARD_INPUT = "-"
+_MAX_LISTED = 8
 _PERMISSIONS = {
     "publish": "topics that it may publish on",
     "subscribe": "topics that it may subscribe to",
@@ -118,6 +119,12 @@ def authority_option(command: Command) -> Command:
     )(command)
 
 
+def force_option(command: Command) -> Command:
+    """Add --force, for `opened_authority`."""
+    text = "Sign the list even if every member has expired by this machine's clock."
+    return click.option("--force", is_flag=True, help=text)(command)
+
+
 def authority_folder(given: str | None) -> str:
     """Return the authority's folder.
 
@@ -138,14 +145,20 @@ def authority_folder(given: str | None) -> str:
 
 
 @contextlib.contextmanager
-def opened_authority(folder: str, passphrases: Callable[[str], bytes]) -> Iterator[Issuer]:
+def opened_authority(
+    folder: str, passphrases: Callable[[str], bytes], *, force: bool = False
+) -> Iterator[Issuer]:
     """Open an authority, lock it for the duration of the block, and print its notices.
+
+    Without `force`, it refuses to sign a revocation list at a time when every member has expired.
 
     Raises:
         KeyFileError: there is none, or its files cannot be read.
         WrongPassphrase: the passphrase is wrong.
     """
     issuer = Issuer.load(folder, passphrases)
+    if not force:
+        issuer.on_all_expired = _refuse_time
     if not os.access(folder, os.W_OK):  # A read-only medium needs no lock.
         yield issuer
         return
@@ -157,6 +170,16 @@ def opened_authority(folder: str, passphrases: Callable[[str], bytes]) -> Iterat
     finally:
         for notice in issuer.notices:
             write_notice(printable(notice))
+
+
+def _refuse_time(members: list[Certificate], now: int) -> NoReturn:
+    names = [printable(member.name) for member in members[:_MAX_LISTED]]
+    if len(members) > _MAX_LISTED:
+        names.append("...")
+    raise click.UsageError(
+        f"by this machine's clock it is {date(now)}, and every member has expired ({', '.join(names)}); "
+        "no list was signed, because members would adopt that time. Correct the clock or, if it is right, add --force"
+    )
 
 
 def _copy_record(issuer: Issuer) -> str:

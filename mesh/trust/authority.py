@@ -488,14 +488,19 @@ class AuthorityTrust(KeyTrust):
             self._watcher.list_missed(missing)
 
     def _warn_if_list_withheld(self) -> None:
-        """Warn if members use a newer revocation list but withhold it, which they do only from revoked nodes."""
+        """Warn if members use a newer revocation list, and it does not arrive.
+
+        They withhold it only from revoked nodes, but a newcomer's short command may end before it has passed it on.
+        """
         missing = self._epochs.missing()
         if missing:
             self._warn_once(
                 missing.to_bytes(2, "big"),
-                "members of mesh %r use a newer revocation list, and none of them sends it to this node: its key was "
-                "probably revoked. Ask the owner of the authority; to join again: covey join request --new-keys",
+                "members of mesh %r use a newer revocation list, and none has sent it to this node: either the list is "
+                "not distributed yet, or this node's key was revoked. Get the list from the authority's owner, and "
+                "copy it into %s",
                 self._mesh,
+                self._authority.directory,
             )
 
     def _warn_if_list_stale(self) -> None:

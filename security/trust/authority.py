@@ -26,7 +26,7 @@ from covey.system.permissions import why_writable_by_others
 from covey.system.shell import shell_command
 from covey.values import Value
 
-from ..curve.keys import SECRET_SUFFIX, CurveKeys
+from ..curve.keys import SECRET_SUFFIX, CurveKeys, load_public_key
 from ..key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file
 from ..passphrase import PassphraseSource
 from .announcement_secrets import EpochSecret, secret_in
@@ -145,6 +145,8 @@ class Authority:
         if reason:
             raise KeyFileError(path, reason)
         if membership.certificate.curve_key != self.keys.public_bytes:
+            if self._stored_key() == membership.certificate.curve_key:
+                raise OptionError("membership", f"{path} is for new keys; restart this program to use them")
             request = os.path.join(self.directory, REQUEST_FILE)
             raise OptionError(
                 "membership",
@@ -164,6 +166,12 @@ class Authority:
                     raise
         secret = secret_in(revocations, self.keys) or membership.announcement_secret(self.keys)
         return MemberDocuments(membership, revocations, secret, self._guests(), rotation)
+
+    def _stored_key(self) -> bytes | None:
+        """Return the public key that the folder has now, which differs from ours after `--new-keys`."""
+        with contextlib.suppress(KeyFileError):
+            return load_public_key(os.path.join(self.directory, KEY_FILE))
+        return None
 
     def _check_authority(self, path: str, membership: Membership, rotation: Rotation | None) -> None:
         """Check that the membership comes from the same authority as the first one read in this folder."""

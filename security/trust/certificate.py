@@ -15,7 +15,7 @@ Strings are prefixed with a length byte, times are Unix times, and integers are 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import ClassVar, Self
 
@@ -148,6 +148,26 @@ def permits_more(previous: Certificate, certificate: Certificate) -> bool:
         return True
     keeps_roles = set(previous.roles) <= set(certificate.roles)
     return not keeps_roles or not certificate.permissions.includes(previous.permissions)
+
+
+def newest_by_key(certificates: Iterable[Certificate]) -> dict[bytes, Certificate]:
+    """Return the newest of the certificates for each CURVE key."""
+    newest: dict[bytes, Certificate] = {}
+    for certificate in certificates:
+        known = newest.get(certificate.curve_key)
+        if known is None or certificate.replaces(known):
+            newest[certificate.curve_key] = certificate
+    return newest
+
+
+def superseded_ids(certificates: Collection[Certificate]) -> frozenset[bytes]:
+    """Return the ids of the certificates that permit more than the newest one for their key."""
+    newest = newest_by_key(certificates)
+    return frozenset(
+        certificate_id(certificate)
+        for certificate in certificates
+        if permits_more(certificate, newest[certificate.curve_key])
+    )
 
 
 def certificate_id(certificate: Certificate) -> bytes:

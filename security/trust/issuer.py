@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Self
 
 from msgspec.structs import replace
@@ -28,7 +28,8 @@ from .certificate import (
     Rotation,
     certificate_id,
     key_id,
-    permits_more,
+    newest_by_key,
+    superseded_ids,
 )
 from .certificate import REVOCATIONS_TITLE as REVOCATIONS_TITLE
 from .fingerprint import Fingerprint
@@ -71,6 +72,12 @@ class Issuer:
         """Whether a certificate was revoked because a more restrictive one replaced it."""
         self.notices: list[str] = []
         """Messages for the authority's owner."""
+        self.on_all_expired: Callable[[list[Certificate], int], None] | None = None
+        """Called with the members and the time before a list is signed at a time when all members have expired.
+
+        Members take a list's time as the present, so a clock that is far ahead would stop the mesh. To prevent the
+        change, raise an exception.
+        """
         self._journal: Journal | None = None
         """The journal, while the folder is locked."""
 
@@ -137,10 +144,15 @@ class Issuer:
         with self.transaction():
             current = self.revocations()
             new = Signer(os.urandom(SEED_SIZE))
+            self._check_time(now)
+            # A member may still use an earlier certificate, because it has not accepted its renewal yet.
+            issued = self._certificates()
+            withdrawn = current.revoked | superseded_ids(issued)
             valid = [
-                member
-                for member in self.members()
-                if self.state_of(member, current, now) == "valid" and not current.revokes_certificate(member)
+                certificate
+                for certificate in issued
+                if self.state_of(certificate, current, now) == "valid"
+                and certificate_id(certificate) not in withdrawn
             ]
             rotation = Rotation.make(self.mesh, self.rotation, self._signer, new, valid)
             # The change takes effect once the secret key is written. If we are interrupted after that, the next command
@@ -246,6 +258,19 @@ class Issuer:
                 self.revocations_path, "was changed by another program at the same time; try again"
             )
 
+    def _check_time(self, now: int, merged: Iterable[Certificate] = ()) -> None:
+        """Call `on_all_expired` if every member that is not revoked has expired at the time `now`."""
+        if self.on_all_expired is None:
+            return
+        revocations = self.revocations()
+        members = [
+            member
+            for member in newest_by_key((*self.members(), *merged)).values()
+            if not self.is_guest(member) and not revocations.revokes_key(member.curve_key)
+        ]
+        if members and all(member.not_after < now for member in members):
+            self.on_all_expired(members, now)
+
     def _apply(self, entry: JournalEntry, new_list: RevocationList | None) -> None:
         files = self._files
         for member in filter(files.is_newer, entry.members()):
@@ -257,10 +282,10 @@ class Issuer:
         """Return the signed list for an entry, with a new secret for the remaining members."""
         files = self._files
         new_list = RevocationList(self.mesh, entry.number, entry.time, revoked)
-        members = {member.curve_key: member for member in (*self.members(), *entry.members())}
+        members = newest_by_key((*self.members(), *entry.members()))
         remaining = []
         for member in members.values():
-            if member.signing_key in files.public_keys:  # A guest sends no announcements.
+            if self.is_guest(member):  # A guest sends no announcements.
                 continue
             is_valid = member.not_after >= entry.time and not new_list.revokes_key(member.curve_key)
             if is_valid and files.trusts(member):
@@ -308,10 +333,11 @@ class Issuer:
                     end = max(begins, certificate.not_after)
                     certificate = replace(certificate, not_before=begins, not_after=end)
             signed = certificate.signed(self._signer)
-            withdrawn = frozenset[bytes]()
+            earlier = [] if previous is None else self._certificates()
+            same_key = [other for other in earlier if other.curve_key == signed.curve_key]
+            withdrawn = superseded_ids([*same_key, signed]) - revocations.revoked
             number = revocations.number
-            if previous is not None and permits_more(previous, signed):
-                withdrawn = frozenset((certificate_id(previous),))
+            if withdrawn:
                 self.has_withdrawn = True
                 number += 1
             time = now or certificate.not_before
@@ -323,6 +349,16 @@ class Issuer:
     def members(self) -> list[Certificate]:
         """Return the newest certificate of each member ever approved, sorted by name."""
         return self._files.members()
+
+    def _certificates(self) -> list[Certificate]:
+        """Return every certificate that was issued, including those that have a newer one."""
+        assert self._journal is not None, "the folder must be locked"
+        found = (*self.members(), *self._journal.certificates())
+        return list({certificate.signature: certificate for certificate in found}.values())
+
+    def is_guest(self, certificate: Certificate) -> bool:
+        """Whether a certificate is a guest's, which has a key of the authority as its signing key."""
+        return certificate.signing_key in self._files.public_keys
 
     def state_of(self, certificate: Certificate, revocations: RevocationList, now: float) -> str:
         """Return `valid`, `expired`, `revoked`, or `replaced key` if members refuse it because an old key signed it."""
@@ -378,12 +414,13 @@ class Issuer:
             current = self.revocations()
             ids = frozenset(map(key_id, curve_keys)) - current.revoked
             if ids:
+                self._check_time(issued)
                 names = tuple(member.name for member in self.members() if key_id(member.curve_key) in ids)
                 self._commit(JournalEntry("revoked", issued, names, (), ids, current.number + 1))
             return self.revocations()
 
     def merge(self, other: str | os.PathLike[str], now: int) -> RevocationList:
-        """Add what is missing here from another copy of this authority's folder, or from a member's revocation list.
+        """Add what is missing here from another copy of this authority's folder, a member's folder, or a list.
 
         The returned list replaces both. Anything signed by a retired key is skipped and reported in `notices`, since
         someone else may have that key. Raises OptionError if the merged list would be too long.
@@ -392,7 +429,8 @@ class Issuer:
         with self.transaction():
             current = self.revocations()
             self.notices += copy.notices(current)
-            if (entry := copy.missing_entry(current, now)) is not None:
+            if (entry := copy.missing_entry(self._certificates(), current, now)) is not None:
+                self._check_time(now, entry.members())
                 self._commit(entry)
             return self.revocations()
 
@@ -414,6 +452,7 @@ class Issuer:
     def confirm(self, now: int) -> RevocationList:
         """Re-sign the revocation list to show that it is up to date. Raises OptionError after too many lists."""
         with self.transaction():
+            self._check_time(now)
             self._commit(JournalEntry("confirmed", now, number=self.revocations().number + 1))
             return self.revocations()
 

@@ -85,7 +85,7 @@ class IssuerFolder:
         """Whether members accept a certificate's signature: the current key made it, or a rotation carried it over."""
         return is_still_trusted(certificate, self.public_key, self.rotation)
 
-    def _is_ours(self, document: Certificate | RevocationList) -> bool:
+    def is_ours(self, document: Certificate | RevocationList) -> bool:
         """Whether any of the authority's keys signed a document, including a retired one."""
         return any(document.is_issued_by(key) for key in reversed(self.public_keys))
 
@@ -145,7 +145,7 @@ class IssuerFolder:
 
     def _read_member(self, path: str) -> Certificate:
         certificate = read_document(path, CERTIFICATE_TITLE, Certificate.decode)
-        if not self._is_ours(certificate):
+        if not self.is_ours(certificate):
             raise KeyFileError(path, "a certificate that this authority did not sign")
         return certificate
 
@@ -158,7 +158,7 @@ class IssuerFolder:
     def read_list(self, path: str) -> RevocationList:
         """Return the list in any file, if this authority signed it."""
         found = read_document(path, REVOCATIONS_TITLE, RevocationList.decode)
-        if not self._is_ours(found):
+        if not self.is_ours(found):
             with contextlib.suppress(ProtocolError):
                 data = find_armored(ROTATION_TITLE, read_key_file(path, secret=False, limit=MAX_ARMORED))
                 if data is not None and Rotation.decode(data).follows(self.public_key):

@@ -125,6 +125,10 @@ class Journal:
             self.signatures.append(signature)
             predecessors = [signature]
 
+    def certificates(self) -> list[Certificate]:
+        """Return the certificates of all entries."""
+        return [certificate for entry in self.entries for certificate in entry.members()]
+
     def add(self, entry: JournalEntry, signer: Signer) -> None:
         """Append an entry and sync it to disk. On failure, raise KeyFileError and leave the journal unchanged."""
         text = entry.encode()

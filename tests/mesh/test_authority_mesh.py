@@ -678,6 +678,6 @@ async def test_a_revoked_machine_logs_its_revocation(
     (ca.folder / "a" / REVOCATIONS_FILE).write_text(text)
     away = await enter(members["away"])  # it has the old list, too, but is given the new one
     await away.wait_for_peers(1, timeout=60)
-    await until(lambda: "its key was probably revoked" in caplog.text)
+    await until(lambda: "not distributed yet, or this node's key was revoked" in caplog.text)
     await until(lambda: away._config.trust.list_number == 1)
     assert away._config.trust._epochs.missing() == 0

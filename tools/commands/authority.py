@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import time
 from typing import Any
 
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 
 from covey.security.curve.keys import load_public_key
 from covey.security.member_files import member_folder
-from covey.security.trust.authority import MEMBERSHIP_FILE
+from covey.security.trust.authority import GUEST_SUFFIX, MEMBERSHIP_FILE
 from covey.security.trust.certificate import CERTIFICATE_TITLE, REVOCATIONS_TITLE, Certificate, RevocationList
 from covey.security.trust.issuer import Issuer, check_name
 from covey.security.trust.issuer_folder import SIGNING_KEY_FILE
@@ -29,6 +30,7 @@ from covey.tools.certificates import (
     date,
     document_in,
     fingerprint_fields,
+    force_option,
     opened_authority,
     permission_options,
     permissions_of,
@@ -115,7 +117,10 @@ def list_(authority: str | None, soon: int | None, passphrases: Passphrases, *, 
     "--valid", type=Duration(), default="365d", show_default=True, help="Validity period, starting now."
 )
 @click.option(
-    "-o", "--output", metavar="FILE", help="File to write the membership to. Default: MEMBER.membership."
+    "-o",
+    "--output",
+    metavar="FILE",
+    help="File to write. Default: MEMBER.membership, or MEMBER.guest for a guest.",
 )
 @passphrase_options
 @json_option
@@ -131,19 +136,49 @@ def renew(
     """Issue a new certificate for MEMBER (a name or fingerprint) with the same permissions.
 
     Copy it to the machine and run `covey join accept`; a running node uses it immediately.
+
+    A guest keeps its key or password. Copy its new certificate over the old one in the members' folders.
     """
     with opened_authority(authority_folder(authority), passphrases) as issuer:
-        (old,) = _find_members(issuer, member, limit=1)
+        old = _member_to_renew(issuer, member)
         now = int(time.time())
         renewed = replace(old, serial=os.urandom(8), not_before=now - CLOCK_SKEW, not_after=now + valid)
-        target = output or file_name(f"{old.name}.membership")
-        write_document(MEMBERSHIP_TITLE, issuer.issue(renewed, now), target, issuer.rotation_data)
-    fields = {**certificate_fields(renewed), "membership": target}
+        is_guest = issuer.is_guest(old)
+        if is_guest:
+            target = _certify_guest(issuer, renewed, output, now)
+        else:
+            target = output or file_name(f"{old.name}.membership")
+            write_document(MEMBERSHIP_TITLE, issuer.issue(renewed, now), target, issuer.rotation_data)
+    fields = {**certificate_fields(renewed), "certificate" if is_guest else "membership": target}
     if as_json:
-        write_json(fields)
-    elif target != "-":
+        write_json({**fields, "membership": target})  # Scripts find the file under this name, for guests too.
+        return
+    if target != "-":
         show_fields(fields)
-        report_withdrawn(issuer)
+    if is_guest:
+        write_notice(
+            "copy the certificate over the old one in the folder of each member that the guest connects to"
+        )
+    report_withdrawn(issuer)
+
+
+def _member_to_renew(issuer: Issuer, member: str) -> Certificate:
+    found = _find_members(issuer, member)
+    revocations = issuer.revocations()
+    remaining = [certificate for certificate in found if not revocations.revokes_key(certificate.curve_key)]
+    if len(remaining) > 1:
+        choices = "; ".join(_describe(issuer, certificate) for certificate in remaining)
+        raise click.UsageError(
+            f"{len(remaining)} members have the name {member!r}; give the fingerprint of one: {choices}"
+        )
+    return (remaining or found)[0]  # The authority refuses a revoked key, and says what to do.
+
+
+def _certify_guest(issuer: Issuer, certificate: Certificate, output: str | None, now: int) -> str:
+    """Sign and write a guest's certificate; return its path."""
+    target = output or file_name(certificate.name + GUEST_SUFFIX)
+    write_document(CERTIFICATE_TITLE, issuer.certify(certificate, now).encode(), target)
+    return target
 
 
 @command.command()
@@ -198,16 +233,15 @@ def admit(
         certificate = Certificate(
             issuer.mesh, name, os.urandom(8), *dates, *keys, ("guest",), permissions_of(given)
         )
-        target = output or file_name(f"{name}.guest")
-        write_document(CERTIFICATE_TITLE, issuer.certify(certificate, now).encode(), target)
+        target = _certify_guest(issuer, certificate, output, now)
     fields = {**certificate_fields(certificate), "certificate": target}
     if password:
         fields["password"] = password
     if as_json:
         write_json(fields)
-    elif target != "-":
-        show_fields(fields)
-        report_withdrawn(issuer)
+        return
+    show_fields(fields, err=target == "-")
+    report_withdrawn(issuer)
 
 
 @command.command()
@@ -218,6 +252,7 @@ def admit(
     metavar="DIR",
     help="A member's folder on this machine, whose nodes distribute the revocation immediately.",
 )
+@force_option
 @passphrase_options
 @json_option
 def revoke(
@@ -226,17 +261,20 @@ def revoke(
     through: str | None,
     passphrases: Passphrases,
     *,
+    force: bool,
     as_json: bool,
 ) -> None:
     """Revoke each MEMBER (a name or fingerprint) permanently.
+
+    A name selects every member that has it. On a terminal, the command asks first if several of them are valid.
 
     Then copy the revocation list to any member with a running node, which distributes it: use --through, copy the
     file as `revocations` into the member's folder, or run `covey authority publish`.
     """
     if through is not None and not os.path.lexists(os.path.join(through, MEMBERSHIP_FILE)):
         raise click.UsageError(f"{through} is not a member's folder; no member was revoked")
-    with opened_authority(authority_folder(authority), passphrases) as issuer:
-        found = [certificate for member in members for certificate in _find_members(issuer, member)]
+    with opened_authority(authority_folder(authority), passphrases, force=force) as issuer:
+        found = [certificate for member in members for certificate in _members_to_revoke(issuer, member)]
         revocations = issuer.revoke([certificate.curve_key for certificate in found], int(time.time()))
         if through is not None and not os.path.samefile(through, issuer.folder):
             save_revocation_list(revocations.encode(), through, issuer.rotation_data)
@@ -256,40 +294,61 @@ def revoke(
         )
 
 
+def _members_to_revoke(issuer: Issuer, member: str) -> list[Certificate]:
+    """Return the members that match. Name them if there are several, and on a terminal ask if several are valid."""
+    found = _find_members(issuer, member)
+    if len(found) == 1:
+        return found
+    for certificate in found:
+        write_notice(f"{member!r} matches {printable(certificate.name)}, {_describe(issuer, certificate)}")
+    revocations = issuer.revocations()
+    states = [issuer.state_of(certificate, revocations, time.time()) for certificate in found]
+    must_ask = states.count("valid") > 1 and sys.stdin.isatty()
+    if must_ask and not click.confirm("Revoke all of them permanently?", err=True):
+        raise click.UsageError("no member was revoked; to revoke only one, give its fingerprint")
+    return found
+
+
 @command.command()
 @click.argument("other", metavar="COPY", type=click.Path())
 @authority_option
+@force_option
 @passphrase_options
 @json_option
-def merge(other: str, authority: str | None, passphrases: Passphrases, *, as_json: bool) -> None:
+def merge(other: str, authority: str | None, passphrases: Passphrases, *, force: bool, as_json: bool) -> None:
     """Add approvals and revocations from another COPY of the authority's folder.
 
     COPY can also be a member's folder, or a revocation list. Use this after restoring a backup, or if two copies were
     changed: all revocations are kept, and the new list replaces both.
+
+    A member's folder has the certificates of only that member and its guests. So after a restore, merge the folder of
+    each member that was approved or renewed since the backup.
     """
-    with opened_authority(authority_folder(authority), passphrases) as issuer:
+    with opened_authority(authority_folder(authority), passphrases, force=force) as issuer:
         _show_list(issuer, issuer.merge(other, int(time.time())), as_json=as_json)
 
 
 @command.command()
 @authority_option
+@force_option
 @passphrase_options
 @json_option
-def confirm(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> None:
+def confirm(authority: str | None, passphrases: Passphrases, *, force: bool, as_json: bool) -> None:
     """Re-sign the current revocation list with the current time.
 
     Members warn if their list is older than 90 days, because they may have missed a revocation. Copy the new
     list to a member, as you would after `revoke`.
     """
-    with opened_authority(authority_folder(authority), passphrases) as issuer:
+    with opened_authority(authority_folder(authority), passphrases, force=force) as issuer:
         _show_list(issuer, issuer.confirm(int(time.time())), as_json=as_json)
 
 
 @command.command()
 @authority_option
+@force_option
 @passphrase_options
 @json_option
-def rotate(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> None:
+def rotate(authority: str | None, passphrases: Passphrases, *, force: bool, as_json: bool) -> None:
     """Replace the authority's signing key. Existing certificates stay valid.
 
     Copy the new revocation list to a member, as you would after `revoke`. Members distribute it, and need new
@@ -301,7 +360,7 @@ def rotate(authority: str | None, passphrases: Passphrases, *, as_json: bool) ->
         given[:] = [passphrases(what)]
         return given[0]
 
-    with opened_authority(authority_folder(authority), remember_passphrase) as issuer:
+    with opened_authority(authority_folder(authority), remember_passphrase, force=force) as issuer:
         revocations = issuer.rotate(given[0] if given else None, int(time.time()))
         _show_list(issuer, revocations, as_json=as_json)
 
@@ -363,13 +422,23 @@ def publish(file: str, options: MeshOptions, wait: float, *, as_json: bool) -> i
 
     status = run_interruptible(publish_list)
     show_fields({"told": recipients}, as_json=as_json)
+    if not recipients:
+        write_notice(
+            f"no member was reached, so the list is only in {folder}. Try a longer --wait, or copy the list as "
+            "`revocations` into the members' folders, which is necessary if it revokes their only seed"
+        )
     return status
 
 
-def _find_members(issuer: Issuer, member: str, limit: int | None = None) -> list[Certificate]:
+def _find_members(issuer: Issuer, member: str) -> list[Certificate]:
     found = issuer.find(member)
     if not found:
         raise click.UsageError(f"no member has the name {member!r}; see `covey authority list`")
-    if limit is not None and len(found) > limit:
-        raise click.UsageError(f"{len(found)} members have the name {member!r}; give the fingerprint of one")
     return found
+
+
+def _describe(issuer: Issuer, certificate: Certificate) -> str:
+    """Return what tells namesakes apart: the fingerprint, the state and the date of the certificate."""
+    fingerprint = certificate_fields(certificate)["fingerprint"]
+    state = issuer.state_of(certificate, issuer.revocations(), time.time())
+    return f"{fingerprint} ({state}, certified from {date(certificate.not_before)})"
