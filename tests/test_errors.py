@@ -47,3 +47,8 @@ def test_a_traceback_names_the_public_module() -> None:
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.stderr.splitlines()[-1] == "covey.errors.SocketClosed: bye"
     assert not issubclass(SocketClosed, UsageError)
+
+
+def test_a_denial_without_any_permission_is_a_whole_sentence() -> None:
+    text = str(covey.errors.PermissionDenied("call services", "echo", "nothing"))
+    assert text.endswith("permits nothing of this kind: the node may not call services 'echo'")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 from collections.abc import Callable, Sequence
@@ -55,6 +56,9 @@ _BUSY_AFTER = 1.0
 _MAX_BUSY_TIME = 30.0
 """Each new tuple counts as this many seconds of work for the hubs. With more than a second of it outstanding, up to
 this limit, they may be behind with registrations. A small mesh has too few tuples for that."""
+_PORT_ADVICE = (
+    "choose another; if a program with --seed has taken it, give that program --gossip-connect instead"
+)
 _BIND_RETRY_INTERVAL = 10.0
 """Seconds between attempts to bind the hub's port while another program uses it. That is often another node, which
 serves as the hub until it ends."""
@@ -361,6 +365,10 @@ class GossipSource:
                 if bind.startswith("tcp://*:"):
                     await _bind_ipv6(router, self.endpoint)
             except ResourceError as error:
+                if self.network.must_bind and error.errno == errno.EADDRINUSE:
+                    raise ResourceError(
+                        error.what, "the port is in use", error.errno, _PORT_ADVICE
+                    ) from error
                 if self.network.must_bind:
                     raise
                 _logger.info("gossip: this node cannot be a hub now: %s", error)

@@ -173,7 +173,13 @@ class PermissionDenied(UsageError):
     """An action that this node's certificate does not permit; only the authority can change that."""
 
     def __init__(self, action: str, subject: str, permitted: str) -> None:
-        super().__init__(f"this node's certificate permits it to {action} {permitted}, not {subject!r}")
+        if permitted == "nothing":
+            text = f"permits nothing of this kind: the node may not {action} {subject!r}"
+        elif permitted.startswith("nothing any more"):
+            text = f"permits {permitted}: the node may not {action} {subject!r}"
+        else:
+            text = f"permits it to {action} {permitted}, not {subject!r}"
+        super().__init__(f"this node's certificate {text}")
         self.action = action
         self.subject = subject
         self.permitted = permitted

@@ -255,7 +255,7 @@ async def test_a_port_in_use_is_tolerated_if_binding_is_optional() -> None:
     async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
         async with source(SightingLog(), uuid4(), 4001, bind=hub.endpoint, must_bind=False) as second:
             assert second.endpoint == ""
-        with pytest.raises(ResourceError):
+        with pytest.raises(ResourceError, match="--gossip-connect"):
             async with source(SightingLog(), uuid4(), 4001, bind=hub.endpoint):
                 pass
 
