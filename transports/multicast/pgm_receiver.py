@@ -71,6 +71,8 @@ class DatagramBatch:
 
 _MAX_READS_PER_ITERATION: Final = 256
 _MAX_BYTES_PER_ITERATION: Final = 1 << 20
+_KEEP_ALIVE_INTERVAL: Final = 1.0
+"""Seconds between the signs of life of a receiver that has paused reading, so that a closing sender waits for it."""
 
 
 class PgmReceiverLink(BaseGroupLink):
@@ -101,6 +103,7 @@ class PgmReceiverLink(BaseGroupLink):
             endpoint.address.port, endpoint.send_group, receiver_settings(options, buffer), os.urandom
         )
         self._timer = EarliestTimer(self._process)
+        self._keep_alive: asyncio.TimerHandle | None = None
         self._strips_ip = endpoint.raw and not endpoint.address.is_ipv6
         self._lag = 0.0
         """Age of the last datagram read while a backlog remains; 0.0 once the socket is drained."""
@@ -121,10 +124,23 @@ class PgmReceiverLink(BaseGroupLink):
     def pause_reading(self) -> None:
         """Leave packets in the kernel's buffer, which applies backpressure to covey's senders."""
         self._receiver.pause()
+        if self._keep_alive is None and not self._closed:
+            self._keep_alive = self._loop.call_later(_KEEP_ALIVE_INTERVAL, self._send_keep_alive)
 
     def resume_reading(self) -> None:
         """Resume reading."""
         self._receiver.resume()
+        self._stop_keep_alive()
+
+    def _send_keep_alive(self) -> None:
+        self._keep_alive = self._loop.call_later(_KEEP_ALIVE_INTERVAL, self._send_keep_alive)
+        self._core.keep_alive()
+        self._upstream.send(self._core.datagrams_to_send())
+
+    def _stop_keep_alive(self) -> None:
+        if self._keep_alive is not None:
+            self._keep_alive.cancel()
+            self._keep_alive = None
 
     def close(self) -> None:
         """Tell senders not to wait for this receiver, and close."""
@@ -136,6 +152,7 @@ class PgmReceiverLink(BaseGroupLink):
         self._receiver.close()
         self._upstream.close()
         self._timer.cancel()
+        self._stop_keep_alive()
 
     def statistics(self) -> ReceiverStatistics:
         """Return a snapshot of the counters."""

@@ -175,7 +175,7 @@ class PgmSenderLink(BaseGroupLink):
         self._close_sockets()
 
     async def finish(self) -> None:
-        """Send all queued messages, announce the end, repair losses for a while, then close.
+        """Send all queued messages, announce the end, repair what receivers still lack, then close.
 
         Cancel: closes immediately.
         """

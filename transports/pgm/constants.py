@@ -71,4 +71,10 @@ UDP_HEADER: Final = 8
 DATA_RESERVE: Final = 44
 """libzmq reserves this much for PGM: header, sequence, trail and an OPT_FRAGMENT that it never sends."""
 
+# Rate limits
+WIRE_OVERHEAD: Final = IPV4_HEADER + UDP_HEADER
+"""Bytes that count towards a rate limit in addition to each packet."""
+MIN_BURST: Final = 65_536
+"""Bytes that may be sent in a burst, however low the rate is."""
+
 __all__ = [name for name in dir() if name.isupper()]

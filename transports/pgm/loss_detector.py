@@ -9,6 +9,9 @@ The states of a missing packet::
 
 Packets found missing together share one back-off, so that one NAK requests all of them. At most `MAX_ACTIVE` are
 requested at a time; the others are stored as ranges, so that a gap of any size costs no memory or time at first.
+
+A stored range is given up like a requested packet, but its time only runs while no repairs arrive. A source that is
+still working through the gap may hold it for longer than this receiver's timeout, and announces what it has dropped.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Collection
 from itertools import islice
+from math import inf
 from operator import itemgetter
 from typing import Final
 
@@ -74,6 +78,8 @@ class RepairStep(Struct):
     """Whether any of them is a retry of an unconfirmed request."""
     lost: list[int] = []
     """Sequences declared lost."""
+    lost_before: int | None = None
+    """If it is set, all missing packets before this sequence are declared lost too."""
     overdue: list[int] = []
     """Sequences whose repair was confirmed and has not arrived in time."""
 
@@ -90,6 +96,7 @@ class LossDetector:
         self._timers: Timers[int] = Timers()
         self._ranges: list[tuple[int, int, float]] = []
         """(first, last, since), in order."""
+        self._repaired_at = -inf
         self._detected_at = -1.0
         self._request_at = 0.0
         """When to request all packets found missing at `_detected_at`."""
@@ -118,15 +125,15 @@ class LossDetector:
             self._ranges.append((first, last, since))
             self._admit(now)
         else:
-            self._activate(first, last, now)
+            self._activate(first, last, now, now)
 
-    def _activate(self, first: int, last: int, now: float) -> None:
+    def _activate(self, first: int, last: int, since: float, now: float) -> None:
         if now != self._detected_at:
             self._detected_at = now
             self._request_at = now + self._reorder + self._back_off.delay(self._confirm.smoothed)
         deadline = self._request_at
         for sequence in range(first, last + 1):
-            self._active[sequence] = _Missing(now)
+            self._active[sequence] = _Missing(since)
             self._timers.set(sequence, deadline)
 
     def _admit(self, now: float) -> None:
@@ -135,7 +142,7 @@ class LossDetector:
             if last - first >= room:
                 self._ranges.insert(0, (first + room, last, since))
                 last = first + room - 1
-            self._activate(first, last, now)
+            self._activate(first, last, max(since, self._repaired_at), now)
 
     def arrived(self, sequence: int, now: float, *, is_repair: bool) -> bool:
         """Remove `sequence`, which has arrived or never will; return whether it was missing."""
@@ -144,6 +151,7 @@ class LossDetector:
             return self._remove_from_range(sequence)
         self._timers.cancel(sequence)
         if is_repair:
+            self._repaired_at = now
             self._reorder *= _REORDER_DECAY
             if missing.attempts == 1:
                 self._data.measured(now - missing.asked_at)
@@ -292,7 +300,11 @@ class LossDetector:
 
     def next_timer(self) -> float | None:
         """Return when `handle_timer` should be called."""
-        return self._timers.next()
+        due = self._timers.next()
+        if due is None:
+            return None
+        oldest = next(iter(self._active.values()))
+        return min(due, oldest.since + self._settings.give_up)
 
     def handle_timer(self, now: float, lag: float = 0.0) -> RepairStep:
         """Run the timers that are due at `now`; the caller must send NAKs for the result's `ask`.
@@ -301,11 +313,12 @@ class LossDetector:
         extended by it, because an overdue answer may be waiting in that backlog.
         """
         step = RepairStep()
+        self._expire(step, now)
         slack = min(self._data.smoothed * _SLACK, _SLACK_MAX)
         retry_at = 0.0
         for sequence in list(self._timers.due(now + slack)):
             missing = self._active[sequence]
-            if self._is_unrecoverable(missing, now):
+            if missing.unconfirmed > _CONFIRM_RETRIES or missing.unanswered > self._settings.data_retries:
                 del self._active[sequence]
                 step.lost.append(sequence)
             elif missing.state == _BACK_OFF:
@@ -338,10 +351,19 @@ class LossDetector:
         allowed = self._confirm if missing.state == _WAIT_CONFIRM else self._data
         return max(lag - allowed.smoothed, 0.0)
 
-    def _is_unrecoverable(self, missing: _Missing, now: float) -> bool:
-        settings = self._settings
-        return (
-            now - missing.since >= settings.give_up
-            or missing.unconfirmed > _CONFIRM_RETRIES
-            or missing.unanswered > settings.data_retries
-        )
+    def _expire(self, step: RepairStep, now: float) -> None:
+        """Give up on the packets that have been missing for too long, which are always the oldest."""
+        give_up = self._settings.give_up
+        for sequence, missing in self._active.items():
+            if now < missing.since + give_up:
+                break
+            step.lost.append(sequence)
+        for sequence in step.lost:
+            del self._active[sequence]
+            self._timers.cancel(sequence)
+        for _, last, since in self._ranges:
+            if now < max(since, self._repaired_at) + give_up:
+                break
+            step.lost_before = last + 1
+        if step.lost_before is not None:
+            self.drop_before(step.lost_before, now)

@@ -274,7 +274,9 @@ class PgmReceiver:
             self._ignored += len(run.sequences)
             return
         key = self._sources.key_for(address, run.gsi + head[:2])
-        source = self._sources.find(key) or self._admit_by_data(key, run.sequences[0], now)
+        source = self._sources.find(key)
+        if source is None and not run.is_repair:
+            source = self._admit_by_data(key, run.sequences[0], now)
         if source is None:
             self._ignored += len(run.sequences)
             return
@@ -302,6 +304,9 @@ class PgmReceiver:
         if source is None:
             self._ignored += 1
             return
+        if source.departure is Departure.FIN and isinstance(body, Spm):
+            source.confirm_end()
+            self._outbox += source.drain_outbox()
         if source.departure is not None:
             is_revived = (
                 isinstance(body, Data) and not header.flags and self._try_revive(key, source, body.sequence)
@@ -346,8 +351,9 @@ class PgmReceiver:
                 source.on_confirmation(packet.header, body, now)
 
     def _admit_by_packet(self, key: Key, packet: Packet, now: float) -> PgmSource | None:
+        """Admit a source, but never by a repair: that is for another receiver, and this one may have had it before."""
         body = packet.body
-        if isinstance(body, Data) and packet.header.type in (c.ODATA, c.RDATA) and not packet.header.flags:
+        if isinstance(body, Data) and packet.header.type == c.ODATA and not packet.header.flags:
             return self._admit_by_data(key, body.sequence, now)
         if isinstance(body, Spm):
             if find_option(body.options, c.OPT_FIN) or find_option(body.options, c.OPT_RST):
@@ -467,6 +473,13 @@ class PgmReceiver:
                 continue
             source.handle_timer(now, lag)
             self._process_source(key, source, now)
+
+    def keep_alive(self) -> None:
+        """Tell sources that this receiver still exists. The owner calls it regularly while it does not read."""
+        for source in self._sources.all():
+            if source.departure is None:
+                source.keep_alive()
+                self._outbox += source.drain_outbox()
 
     def close(self) -> None:
         """Tell sources not to wait for our reports; the owner must still send `datagrams_to_send` once."""

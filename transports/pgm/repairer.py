@@ -2,6 +2,9 @@
 
 Each packet is sent once for any number of requests. A packet that is requested repeatedly is sent less and less often,
 so that forged requests can make a sender repeat its window only a few times.
+
+With a fixed rate, repairs have a token bucket of that rate, because all receivers pay for them. One that is behind a
+slow port requests more than that, so the requesters take turns.
 """
 
 from __future__ import annotations
@@ -9,11 +12,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from itertools import zip_longest
+from math import inf
 from typing import Final
 
 from msgspec import Struct
 
+from covey.rate_limits import TokenBucket
+
 from . import constants as c
+from .fair_queue import FairQueue
 from .options import ParityGroup
 from .packet import Data, PacketHeader, encode_packet, unwrap
 from .parity import encode_parity, max_parity_packets
@@ -29,42 +36,41 @@ _HISTORY_LIFETIME: Final = 2.0
 """Seconds after which the earlier repairs of a packet no longer count; longer than `_LINGER_MAX`."""
 _PARITY_BATCH: Final = 8
 """Number of parity packets computed at a time. For a large group, each takes a sizable part of a millisecond."""
+_BURST_TIME: Final = 0.05
+"""The rate limit allows a burst of this many seconds, so that the loss of a burst of data is repaired at once."""
 
 
 class RepairQueue:
-    """The requested sequences, oldest request first.
+    """The requested sequences, each requester's oldest first.
 
     After a repair, a sequence is not repaired again for `linger` seconds, a pause that grows with each repair.
     """
 
     def __init__(self, linger: float) -> None:
         self._linger = linger
-        self._pending: dict[int, None] = {}
+        self._pending = FairQueue(_MAX_PENDING)
         self._recent: dict[int, tuple[float, float]] = {}
         """For each sequence, the time of its last repair and the pause after it; oldest first."""
 
     def __len__(self) -> int:
         return len(self._pending)
 
-    def request(self, sequence: int, now: float) -> bool:
-        """Queue `sequence`; return False if it is already queued or was just sent, or if the queue is full."""
-        if sequence in self._pending or len(self._pending) >= _MAX_PENDING:
-            return False
+    def request(self, sequence: int, now: float, requester: str = "") -> bool:
+        """Queue `sequence`; return False if it was just sent, the request is a repeat, or the queue is full."""
         recent = self._recent.get(sequence)
         if recent is not None:
             repaired_at, pause = recent
             if repaired_at + pause > now:
                 return False
-        self._pending[sequence] = None
-        return True
+        return self._pending.add(sequence, requester)
 
-    def peek(self) -> int | None:
+    def next_turn(self) -> int | None:
         """Return the next sequence to repair, or None."""
-        return next(iter(self._pending), None)
+        return self._pending.next_turn()
 
     def repaired(self, sequence: int, now: float) -> None:
         """Remove `sequence`, which was sent or cannot be sent."""
-        del self._pending[sequence]
+        self._pending.remove(sequence)
         recent = self._recent
         before = recent.pop(sequence, None)
         linger = self._linger
@@ -111,13 +117,16 @@ class ParityQueue:
         self._size = size
         self._first = first
         self._pending: dict[int, _RequestedGroup] = {}
+        self._turns = FairQueue(_MAX_PENDING)
         self._groups: dict[int, _RequestedGroup] = {}
         """The groups without queued packets, oldest first."""
 
     def __len__(self) -> int:
         return len(self._pending)
 
-    def request(self, group: int, count: int, now: float, seen: int | None = None) -> bool:
+    def request(
+        self, group: int, count: int, now: float, seen: int | None = None, requester: str = ""
+    ) -> bool:
         """Queue `count` parity packets of `group` after the first `seen`.
 
         Return False if none is added: they are already queued or sent, the group is paused, or the queue is full.
@@ -140,10 +149,14 @@ class ParityQueue:
             known.linger = min(known.linger * _GROWTH, _LINGER_MAX)
             known.opened_at = now
         wanted = min(wanted, known.limit)
+        if group in self._pending:
+            self._turns.add(group, requester)
         if wanted <= known.wanted:
             return False
-        if group not in self._pending and len(self._pending) >= _MAX_GROUPS:
-            return False
+        if group not in self._pending:
+            is_full = len(self._pending) >= _MAX_GROUPS
+            if is_full or not self._turns.add(group, requester):
+                return False
         known.wanted = wanted
         self._groups.pop(group, None)
         self._pending[group] = known
@@ -158,20 +171,23 @@ class ParityQueue:
         return known.sent - in_flight + count
 
     def take(self, now: float) -> tuple[int, list[int]] | None:
-        """Remove and return the next group and the indices of its parity packets to send, from 0; or return None."""
-        if not self._pending:
+        """Remove a batch of parity packets, and return their group and their indices, from 0; or return None."""
+        group = self._turns.next_turn()
+        if group is None:
             return None
-        group = next(iter(self._pending))
-        known = self._pending.pop(group)
-        count = known.wanted - known.sent
+        known = self._pending[group]
+        count = min(known.wanted - known.sent, _PARITY_BATCH)
         if known.sent_at + self._linger > now:
             known.sent_last += count
         else:
             known.sent_last = count
         indices = [(known.sent + number) % self._spare for number in range(count)]
-        known.sent = known.wanted
+        known.sent += count
         known.sent_at = now
-        self._groups[group] = known
+        if known.sent < known.wanted:
+            return group, indices
+        self._turns.remove(group)
+        self._groups[group] = self._pending.pop(group)
         if len(self._groups) > _MAX_GROUPS:
             del self._groups[next(iter(self._groups))]
         return group, indices
@@ -193,9 +209,10 @@ class Repairer:
             self._group_size,
             settings.parity.proactive if settings.parity else 0,
         )
-        self._proactive: deque[int] = deque()
-        self._parity_to_make: tuple[int, int, list[int]] | None = None
-        """Type, group and remaining indices of parity packets that are being computed."""
+        self._proactive: deque[tuple[int, list[int]]] = deque()
+        """Batches of parity packets that are sent without a request: the group and the indices."""
+        rate = inf if settings.rate is None else settings.rate
+        self._rate = TokenBucket(rate, max(c.MIN_BURST, rate * _BURST_TIME))
         self._ready: deque[bytes] = deque()
         self.requested = 0
         self.repairs = 0
@@ -203,7 +220,7 @@ class Repairer:
         self.parity_sent = 0
         self.unrepairable = 0
 
-    def request(self, sequences: Sequence[int], now: float) -> bool:
+    def request(self, sequences: Sequence[int], requester: str, now: float) -> bool:
         """Queue repairs; return False if some sequence is not in the window."""
         window = self._window
         found = True
@@ -211,14 +228,16 @@ class Repairer:
             sequence = unwrap(wire, window.lead)
             self.requested += 1
             if window.trail <= sequence <= window.lead:
-                self._queue.request(sequence, now)
+                self._queue.request(sequence, now, requester)
             else:
                 if sequence < window.trail:
                     self.unrepairable += 1
                 found = False
         return found
 
-    def request_parity(self, sequences: Sequence[int], seen: Sequence[int], now: float) -> None:
+    def request_parity(
+        self, sequences: Sequence[int], seen: Sequence[int], requester: str, now: float
+    ) -> None:
         """Queue parity packets; the low bits of each sequence are the number of packets minus one.
 
         `seen` has the requester's number of parity packets for each group; empty if it does not report it.
@@ -231,7 +250,7 @@ class Repairer:
             self.requested += count
             group = unwrap(wire & ~low_bits & c.SEQUENCE_MASK, self._window.lead)
             if self._holds(group):
-                self._parity_queue.request(group, count, now, seen_count)
+                self._parity_queue.request(group, count, now, seen_count, requester)
             elif group < self._window.trail:
                 self.unrepairable += count
 
@@ -245,15 +264,20 @@ class Repairer:
             return
         size = self._group_size
         group = first - first % size
+        indices = list(range(self._parity.proactive))
         while group + size - 1 <= last:
-            self._proactive.append(group)
+            for start in range(0, len(indices), _PARITY_BATCH):
+                self._proactive.append((group, indices[start : start + _PARITY_BATCH]))
             group += size
 
     @property
     def has_work(self) -> bool:
         """Whether there is something to send."""
-        has_parity_work = self._parity_queue or self._proactive or self._parity_to_make
-        return bool(self._queue or self._ready or has_parity_work)
+        return bool(self._queue or self._ready or self._parity_queue or self._proactive)
+
+    def ready_at(self) -> float:
+        """Return when the rate limit allows the next packet; only if `has_work`."""
+        return 0.0 if self._ready or self._proactive else self._rate.ready_at()
 
     def next_datagrams(self, now: float) -> tuple[bytes, int] | None:
         """Return joined packets for the multicast group and the size at which to split them, or None."""
@@ -282,27 +306,28 @@ class Repairer:
         return packets
 
     def _prepare(self, now: float) -> None:
-        """Make the next packets ready: a batch of parity if any is due, and otherwise retransmissions."""
-        parity = self._parity_to_make or self._next_parity(now)
-        if parity is not None:
-            kind, group, indices = parity
-            later = indices[_PARITY_BATCH:]
-            self._parity_to_make = (kind, group, later) if later else None
-            self._make_parity(kind, group, indices[:_PARITY_BATCH])
+        """Make the next packets ready: proactive parity, or else a batch of each kind of requested repair."""
+        if self._proactive:
+            self._make_parity(c.ODATA, *self._proactive.popleft())
             return
+        budget = self._rate.available(now)
+        if budget <= 0:
+            return
+        if (parity := self._parity_queue.take(now)) is not None:
+            self._make_parity(c.RDATA, *parity)
+        self._make_retransmissions(budget, now)
+        self._rate.spend(sum(map(len, self._ready)) + c.WIRE_OVERHEAD * len(self._ready))
+
+    def _make_retransmissions(self, budget: float, now: float) -> None:
+        """Make a batch that exceeds `budget` bytes by one packet at most. A larger debt would delay the next turn."""
         window = self._window
-        while len(self._ready) < self._segments and (sequence := self._queue.peek()) is not None:
+        limit = len(self._ready) + self._segments
+        while budget > 0 and len(self._ready) < limit and (sequence := self._queue.next_turn()) is not None:
             self._queue.repaired(sequence, now)
             packet = window.find(sequence)
             if packet is not None:
                 self._ready.append(as_repair(packet, window.trail))
-
-    def _next_parity(self, now: float) -> tuple[int, int, list[int]] | None:
-        if self._proactive:
-            count = self._parity.proactive if self._parity else 0
-            return c.ODATA, self._proactive.popleft(), list(range(count))
-        wanted = self._parity_queue.take(now)
-        return (c.RDATA, *wanted) if wanted is not None else None
+                budget -= len(packet)
 
     def _make_parity(self, kind: int, group: int, indices: list[int]) -> None:
         if not self._holds(group):

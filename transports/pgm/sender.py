@@ -17,6 +17,7 @@ from covey.errors import PgmError
 from covey.rate_limits import TokenBucket
 
 from . import constants as c
+from .audience import Audience
 from .events import SenderStatistics
 from .flow_control import FlowControl
 from .framing import Message, Packer
@@ -31,13 +32,14 @@ _SPM_COPIES = 3
 """Number of SPMs sent at the start and end of a session, in case some are lost."""
 _SPMR_PAUSE = 0.001
 _MAX_CONFIRMATIONS = 1024
-_MIN_BURST = 65_536
 _BURST_TIME = 0.002
-"""The rate limit allows a burst of this many bytes, or of this many seconds of data if that is more."""
+"""The rate limit allows a burst of this many seconds of data."""
 _MAX_REPAIR_BURST = 65_536
 """Data gets a turn after this many bytes of repairs, so that (possibly forged) NAKs cannot starve the stream."""
 _CONFIRMATION_COST = 1024
 """Cost in bytes charged per NCF against that limit, because each needs its own system call."""
+_LONG_DATA_TURN = 4 * _MAX_REPAIR_BURST
+"""Bytes in that turn if the sender does not wait for receivers. All of them lose what its owner's full queue drops."""
 _HEARTBEAT_MIN = 0.005
 """Seconds from the last data or repair packet to the first heartbeat SPM; the interval doubles from there."""
 _HEARTBEAT_MAX = 8.0
@@ -46,9 +48,9 @@ _AMBIENT = 0.5
 _FLOW_SILENCE = 3.5
 """Seconds for which a sender without reports sends slowly. Linux repeats a lost ARP request twice, once a second."""
 _CLOSE_DELAY = 1.0
-"""Seconds for which a closed sender continues to send repairs."""
-_OVERHEAD = 28
-"""Size of the IPv4 and UDP headers, which count towards the rate limit."""
+"""Seconds for which a closed sender waits for a further NAK, because not all receivers send reports."""
+_FIN_INTERVAL = 0.1
+"""Seconds between a closed sender's checks for receivers that are behind. Their full buffers may have dropped FIN."""
 
 
 class Datagrams(Struct):
@@ -71,11 +73,13 @@ class Sender:
         self._builder = DataBuilder(session.gsi, session.source_port, session.destination_port, settings.tsdu)
         self._window = TransmitWindow(first, settings.window_octets, settings.window_seconds)
         rate = inf if settings.rate is None else settings.rate
-        self._rate = TokenBucket(rate, max(_MIN_BURST, rate * _BURST_TIME))
+        self._rate = TokenBucket(rate, max(c.MIN_BURST, rate * _BURST_TIME))
         self._meter = RateMeter(now)
         self._heartbeat = SpmSchedule(_HEARTBEAT_MIN, _HEARTBEAT_MAX, _AMBIENT, now)
         self._repairer = Repairer(session, settings, self._window)
         self._flow = self._make_flow(first, now)
+        self._audience = Audience(settings.window_seconds)
+        self._suspects: list[str] = []
         self.waits_for_receivers = True
         """Whether flow control applies. Reports are requested either way, since that also marks a sender as covey's."""
         self._blocked_since: float | None = None
@@ -85,11 +89,15 @@ class Sender:
         self._spm_due = _SPM_COPIES
         self._spm_sent_at = now - 1
         self._fin_at: float | None = None
-        self._done_at: float | None = None
+        self._close_check_at = inf
+        self._needed_at = now
+        """The time of FIN or of the last NAK, whichever is later."""
         self._closing = False
         self.is_done = False
         """Whether a closed sender has finished."""
         self._repair_burst = 0
+        self._data_turn = 0
+        """Bytes of data that may still go ahead of repairs. A turn has at least one batch."""
         self._packets = 0
         self._bytes_sent = 0
         self._messages = 0
@@ -102,7 +110,7 @@ class Sender:
         settings = self._settings
         if not settings.flow:
             return None
-        span = max(settings.window_octets // (2 * (settings.tsdu + _OVERHEAD)), 2 * settings.segments)
+        span = max(settings.window_octets // (2 * (settings.tsdu + c.WIRE_OVERHEAD)), 2 * settings.segments)
         return FlowControl(first, span, settings.flow_timeout, _FLOW_SILENCE, now)
 
     # --- input ---------------------------------------------------------------------------------------------
@@ -129,7 +137,7 @@ class Sender:
         self._spm_due = _SPM_COPIES
 
     def close(self, now: float) -> None:
-        """Send the queued messages, then FIN, then repairs for a while; `is_done` becomes true at the end."""
+        """Send the queued messages, then FIN, then repairs while any are needed; `is_done` becomes true at the end."""
         self._closing = True
         self._finish(now)
 
@@ -137,7 +145,20 @@ class Sender:
         if self._closing and self._fin_at is None and not self._packer.byte_count:
             self._fin_at = now
             self._spm_due = _SPM_COPIES
-            self._done_at = now + _CLOSE_DELAY
+            self._needed_at = now
+            self._close_check_at = now + _FIN_INTERVAL
+
+    def _continue_closing(self, fin_at: float, now: float) -> None:
+        """Finish if no receiver needs repairs any more, or if the last packet has expired."""
+        behind = self._audience.behind(self._window.lead)
+        done_at = fin_at + max(self._settings.window_seconds, _CLOSE_DELAY)
+        if not behind and not self._repairer.has_work:
+            done_at = min(done_at, self._needed_at + _CLOSE_DELAY)
+        self.is_done = now >= done_at
+        self._close_check_at = min(done_at, now + _FIN_INTERVAL)
+        if behind:
+            self._spm_due = max(self._spm_due, 1)
+            self._suspects = behind
 
     def receive_datagram(self, data: bytes, source: str, now: float) -> None:
         """Handle a packet from a receiver (address and port). Malformed ones are counted, those for others ignored."""
@@ -156,15 +177,16 @@ class Sender:
             return
         body = packet.body
         if header.type == c.NAK and isinstance(body, Nak):
-            self._on_nak(header, body, now)
+            self._on_nak(header, body, source, now)
         elif header.type == c.NNAK and isinstance(body, Nak):
             self._confirm(header, body)
         elif header.type == c.SPMR:
+            self._audience.heard(source)
             self._spm_due = max(self._spm_due, 1)
         elif header.type == c.ACK and isinstance(body, Ack):
             self._on_ack(body, source, now)
 
-    def _on_nak(self, header: PacketHeader, nak: Nak, now: float) -> None:
+    def _on_nak(self, header: PacketHeader, nak: Nak, source: str, now: float) -> None:
         if nak.source != self.session.nla or nak.group != self.session.group:
             return
         sequences = nak.sequences
@@ -172,11 +194,10 @@ class Sender:
         self._confirm(header, nak)
         if header.flags & c.OPTIONS_PARITY:
             seen = ParitySeen.find(nak.options)
-            self._repairer.request_parity(sequences, seen.counts if seen is not None else (), now)
-        elif not self._repairer.request(sequences, now):
+            self._repairer.request_parity(sequences, seen.counts if seen is not None else (), source, now)
+        elif not self._repairer.request(sequences, source, now):
             self._spm_due = max(self._spm_due, 1)
-        if self._done_at is not None:
-            self._done_at = now + _CLOSE_DELAY
+        self._needed_at = now
 
     def _confirm(self, header: PacketHeader, nak: Nak) -> None:
         if len(self._control) >= _MAX_CONFIRMATIONS:
@@ -197,24 +218,29 @@ class Sender:
         if read > lead or expected > lead + 1:
             return
         if find_option(ack.options, c.OPT_FIN):
-            self._flow.forget(source)
+            self.receiver_gone(source)
         else:
+            self._audience.report(source, expected)
             self._flow.report(source, expected, read, report.window, now)
 
     # --- output --------------------------------------------------------------------------------------------
 
     def next_datagrams(self, now: float) -> Datagrams | None:
         """Return the next packets to send, or None if none may be sent now."""
-        if self._control and self._repair_burst < _MAX_REPAIR_BURST:
+        if self._repair_burst >= _MAX_REPAIR_BURST:
+            self._repair_burst = 0
+            self._data_turn = 1 if self.waits_for_receivers else _LONG_DATA_TURN
+        if self._control and self._data_turn <= 0:
             self._repair_burst += _CONFIRMATION_COST
             packet = self._control.popleft()
             return Datagrams(packet, len(packet))
         if self._spm_is_due(now):
             packet = self._make_spm(now)
             return Datagrams(packet, len(packet))
-        if self._repair_burst >= _MAX_REPAIR_BURST:
-            self._repair_burst = 0
-            return self._next_data(now) or self.next_datagrams(now)
+        if self._data_turn > 0:
+            data = self._next_data(now)
+            self._data_turn = self._data_turn - len(data.data) if data else 0
+            return data or self.next_datagrams(now)
         repairs = self._repairer.next_datagrams(now)
         if repairs is not None:
             self._repair_burst += len(repairs[0])
@@ -245,6 +271,7 @@ class Sender:
         self._spms += 1
         self._meter.add(0, now)
         self._heartbeat.spm_sent(now)
+        self._audience.spm_sent(now)
         header = PacketHeader(session.source_port, session.destination_port, c.SPM, session.gsi)
         return encode_packet(header, spm)
 
@@ -274,7 +301,7 @@ class Sender:
         stretch = self._packer.take(packets * self._builder.capacity)
         run = self._builder.build(stretch, window.lead + 1, window.trail, now)
         window.append(run)
-        self._rate.spend(len(run.data) + _OVERHEAD * run.count)
+        self._rate.spend(len(run.data) + c.WIRE_OVERHEAD * run.count)
         self._packets += run.count
         self._bytes_sent += len(run.data)
         self._meter.add(len(run.data), now)
@@ -312,9 +339,8 @@ class Sender:
         if self._packer.byte_count:
             deadlines.append(self._give_up_at if self._blocked_since is not None else self._rate.ready_at())
         if self._repairer.has_work:
-            deadlines.append(0.0)
-        if self._done_at is not None:
-            deadlines.append(self._done_at)
+            deadlines.append(self._repairer.ready_at())
+        deadlines.append(self._close_check_at)
         return min(deadlines)
 
     def handle_timer(self, now: float) -> None:
@@ -324,15 +350,20 @@ class Sender:
             self._flow.forget_lagging(self._window.lead, now)
         if self._blocked_since is not None and self._flow is not None and now >= self._give_up_at:
             self._give_up_at = self._flow.give_up(self._window.lead + 1, self._blocked_since, now)
-        if self._done_at is not None and now >= self._done_at:
-            self.is_done = True
+        if self._fin_at is not None and now >= self._close_check_at:
+            self._continue_closing(self._fin_at, now)
 
     def pop_suspects(self) -> list[str]:
         """Return the receivers (`source` of `receive_datagram`) that may no longer exist; the caller probes them."""
-        return self._flow.pop_suspects() if self._flow is not None else []
+        suspects = self._suspects
+        self._suspects = []
+        if self._flow is not None:
+            suspects += self._flow.pop_suspects()
+        return suspects
 
     def receiver_gone(self, source: str) -> None:
         """Stop waiting for a receiver that no longer exists."""
+        self._audience.forget(source)
         if self._flow is not None:
             self._flow.forget(source)
 

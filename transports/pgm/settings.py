@@ -49,7 +49,7 @@ class SenderSettings(Value):
     segments: int = 45
     """Datagrams passed to the socket in one call, if the kernel splits them (UDP_SEGMENT); 1 to 64."""
     rate: float | None = None
-    """Limit for original data, including IP and UDP headers; None for no limit."""
+    """Limit for original data, and separately for repairs, including IP and UDP headers; None for no limit."""
     window_octets: int = 32 * 1024 * 1024
     """Maximum number of bytes retained for repairs."""
     window_seconds: float = 10.0

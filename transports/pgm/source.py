@@ -400,6 +400,16 @@ class PgmSource:
         if self._writer.report_is_due(self.window):
             self._outbox.append(self._writer.report(self.window))
 
+    def confirm_end(self) -> None:
+        """Answer an SPM that follows the end of the stream, so that the source stops waiting for this receiver."""
+        if self._writer.wants_reports:
+            self._outbox.append(self._writer.report(self.window))
+
+    def keep_alive(self) -> None:
+        """Show the source that this receiver still exists. A report would make its flow control wait again."""
+        if self._writer.wants_reports:
+            self._outbox += self._writer.spmr()
+
     def leave(self) -> None:
         """Tell a source not to wait for our reports any more."""
         if self._writer.wants_reports:
@@ -417,6 +427,7 @@ class PgmSource:
     def handle_timer(self, now: float, lag: float = 0.0) -> None:
         """Run the timers that are due at `now`; `lag` is as in `LossDetector.handle_timer`."""
         if now - self.heard_at >= self._settings.source_timeout:
+            self.window.lose_before(self.window.lead + 1)
             self.departure = Departure.TIMEOUT
             return
         if self._spmr_at is not None and now >= self._spmr_at:
@@ -438,7 +449,9 @@ class PgmSource:
             self._send_naks(step.ask, now)
         for sequence in step.lost:
             self.window.accept(sequence, None)
-        if step.lost:
+        if step.lost_before is not None:
+            self.window.lose_before(step.lost_before)
+        if step.lost or step.lost_before is not None:
             self._process_changes(now)
 
     def _send_naks(self, sequences: list[int], now: float) -> None:

@@ -6,9 +6,9 @@ from covey.transports.pgm.repairer import ParityQueue, RepairQueue
 def test_each_sequence_is_repaired_once_for_any_number_of_requests() -> None:
     queue = RepairQueue(0.003)
     assert [queue.request(sequence, 0.0) for sequence in (5, 5, 3)] == [True, False, True]
-    assert queue.peek() == 5
+    assert queue.next_turn() == 5
     queue.repaired(5, 0.001)
-    assert queue.peek() == 3
+    assert queue.next_turn() == 3
     assert not queue.request(5, 0.003)
     assert queue.request(5, 0.0041)
 
