@@ -16,7 +16,9 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from covey.errors import AuthenticationFailed, HandshakeFailed, PeerRefused
 from covey.logs import get_logger
+from covey.rate_limits import RateLimits
 from covey.transports.authentication import without_port
 from covey.transports.stream import StreamLink
 from covey.values import Value
@@ -197,6 +199,10 @@ class HalfOpen(Generic[P, L]):
 
 _log = get_logger(__name__)
 _REFUSAL_REASON = "too many failed handshakes from this address"
+_WARNING_INTERVAL = 60.0
+"""Seconds between equal warnings about one peer, which retries ten times a second."""
+_ALL_WARNINGS = (1.0, 20.0)
+"""The rate per second and the burst of the warnings about all peers together."""
 
 
 class Handshakes:
@@ -207,13 +213,14 @@ class Handshakes:
         guarded: whether failures are rate-limited. Without authentication there is nothing to brute-force.
     """
 
-    __slots__ = ("_admission", "_guarded", "_half_open", "_monitor")
+    __slots__ = ("_admission", "_guarded", "_half_open", "_monitor", "_warnings")
 
     def __init__(self, monitor: Monitor, *, guarded: bool, max_half_open: int) -> None:
         self._monitor = monitor
         self._guarded = guarded
         self._admission = Admission()
         self._half_open: HalfOpen[Pipe, StreamLink] = HalfOpen(max_half_open)
+        self._warnings = RateLimits(1 / _WARNING_INTERVAL, 1, MAX_SOURCES, _ALL_WARNINGS)
 
     @property
     def refused(self) -> int:
@@ -261,3 +268,19 @@ class Handshakes:
         if self._guarded and not pipe.connecting:
             now = asyncio.get_running_loop().time()
             self._admission.failed(without_port(pipe.address), now)
+
+    def warn_if_refused(self, pipe: Pipe, error: Exception) -> None:
+        """Log a handshake that either end has refused, but not one that merely broke or timed out."""
+        # Subclasses of `HandshakeFailed` have other causes than a wrong key.
+        is_wrong_key = self._guarded and type(error) is HandshakeFailed
+        if not is_wrong_key and not isinstance(error, AuthenticationFailed | PeerRefused):
+            return
+        peer = without_port(pipe.address) or "a peer"
+        now = asyncio.get_running_loop().time()
+        if self._warnings.take(f"{pipe.endpoint} {peer} {error}", now):
+            _log.warning(
+                "%s: the handshake with %s failed: %s; check the keys or passwords of both ends",
+                pipe.endpoint,
+                peer,
+                error,
+            )

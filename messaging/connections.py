@@ -293,6 +293,8 @@ class Connections:
             self._handshakes_failed += 1
             cause = error or CoveyError("the peer closed the connection during the handshake")
             self.monitor.emit(socket_events.HandshakeFailure(pipe.endpoint, pipe.address, str(cause), cause))
+            if self.socket.warns_of_refusals:
+                self.handshakes.warn_if_refused(pipe, cause)
         else:
             self.monitor.emit(socket_events.Disconnected(pipe.endpoint, pipe.address, reason, error))
         self.count_dropped(pipe, lost, f"in flight when the connection broke: {reason}")

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 _SEALED_GROUP = "GROUP"
 _UNBOUND = "the endpoint was unbound"
+_PUBLISHERS = ("PUB", "XPUB", "RADIO")
 
 
 def checked_security(security: Security | None) -> Security | None:
@@ -78,7 +79,8 @@ class Endpoints:
         """Listen on an endpoint, and return its resolved form."""
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
-            return self._open_group(group, endpoint, for_bind=True)
+            self._bound_as[endpoint] = self._open_group(group, endpoint, for_bind=True)
+            return self._bound_as[endpoint]
         self._refuse_if_sealed(endpoint)
         direct = link_transport(endpoint)
         names = name_service(endpoint)
@@ -137,7 +139,7 @@ class Endpoints:
     async def unbind(self, endpoint: str) -> None:
         """Stop listening on an endpoint, and gracefully close its connections."""
         endpoint = self._bound_as.pop(endpoint, endpoint)
-        if self._close_groups(endpoint, is_binding=True):
+        if self._close_group(endpoint):
             self._connections.monitor.emit(socket_events.Unbound(endpoint))
             return
         bindings = self.bindings.pop(endpoint, None)
@@ -157,7 +159,7 @@ class Endpoints:
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
             canonical = group.check(endpoint, self._socket.socket_type, for_bind=False)
-            if not self._close_groups(canonical, is_binding=False):
+            if not self._close_group(canonical):
                 raise EndpointError(endpoint, "this socket is not connected to it", ENOENT)
             return
         transport = name_service(endpoint) or link_transport(endpoint) or stream_transport(endpoint)
@@ -233,6 +235,8 @@ class Endpoints:
         if mechanism != "NULL" and not is_sealed:
             raise EndpointError(endpoint, f"multicast has no handshake, so {mechanism} cannot protect it")
         canonical = transport.check(endpoint, self._socket.socket_type, for_bind=for_bind)
+        if self._group_pipe(canonical) is not None:
+            return canonical  # A second link would repeat every message.
         pipe = self._connections.new_pipe(canonical, connecting=not for_bind)
         dialer = GroupDialer(canonical)
         self._connections.dialers[pipe] = dialer
@@ -264,21 +268,25 @@ class Endpoints:
         group = cast("SealedGroup", self._connections.security)
         return sealed_owner(endpoint, group, settings, options, pipe)
 
-    def _close_groups(self, endpoint: str, *, is_binding: bool) -> bool:
-        """Close the multicast links of an endpoint; return False if there are none."""
-        found = [
-            pipe
-            for pipe, dialer in self._connections.dialers.items()
-            if isinstance(dialer, GroupDialer)
-            and dialer.endpoint == endpoint
-            and pipe.connecting != is_binding
-        ]
+    def _group_pipe(self, endpoint: str) -> Pipe | None:
+        """Return the pipe of a multicast endpoint, whether `bind` or `connect` has opened it."""
+        for pipe, dialer in self._connections.dialers.items():
+            if isinstance(dialer, GroupDialer) and dialer.endpoint == endpoint:
+                return pipe
+        return None
+
+    def _close_group(self, endpoint: str) -> bool:
+        """Gracefully close the multicast link of an endpoint; return False if there is none."""
+        pipe = self._group_pipe(endpoint)
+        if pipe is None:
+            return False
         self._socket.give_out()
-        for pipe in found:
-            pipe.flush()
-            del self._connections.dialers[pipe]
-            self._connections.forget(pipe, "closed on request")
-        return bool(found)
+        pipe.flush()
+        # A publisher may still owe repairs. Any other idle link closes now, so that its port can be bound again.
+        may_have_work = pipe.unsent or self._socket.socket_type in _PUBLISHERS
+        linger = self._socket.linger if may_have_work else 0
+        self._connections.close_gracefully(pipe, "closed on request", linger)
+        return True
 
 
 class _NamedBinding:

@@ -19,6 +19,7 @@ from covey.marks import asynchronous, role
 from covey.security.mechanism import Security
 from covey.system.loops import check_loop_to_close, warn_from_finalizer
 from covey.transports.link import Link, Message
+from covey.transports.transport import GroupDialer
 from covey.transports.zmtp.events import PeerProperties
 
 from . import events as socket_events
@@ -323,11 +324,16 @@ class Socket(SocketType):
             warning.cancel()
 
     def _warn_about_linger(self) -> None:
-        waiting = {pipe.endpoint: pipe.unsent for pipe in self._connections.leaving}
+        leaving = self._connections.leaving
+        is_repairing = all(
+            isinstance(dialer, GroupDialer) and not pipe.unsent for pipe, dialer in leaving.items()
+        )
+        unsent = {pipe.endpoint: pipe.unsent for pipe in leaving}
         _log.warning(
-            "closing a %s socket waits for messages to be sent (the option linger can limit that): %s",
+            "closing a %s socket waits for %s (the option linger can limit that): %s",
             self.socket_type,
-            waiting,
+            "a subscriber that is behind" if is_repairing else "messages to be sent",
+            ", ".join(unsent) if is_repairing else unsent,
             exc_info=self._failure,
         )
 

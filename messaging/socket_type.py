@@ -40,6 +40,8 @@ class SocketType(SocketOptions):
     _max_half_open: ClassVar[int] = MAX_HALF_OPEN
     """The accepted connections that may be in their handshake at the same time."""
 
+    warns_of_refusals = True
+    """Whether refused handshakes are logged. A node reports those of its own sockets itself."""
     shares_port: tuple[bytes, Callable[[system.socket], None]] | None = None
     """The first bytes of non-ZMTP connections on this port and the function that handles them, or None."""
     accept_filter: Callable[[system.socket], bool] | None = None

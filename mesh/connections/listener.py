@@ -51,6 +51,7 @@ class MailboxReader(Protocol):
 class Mailbox(Router):
     """The ROUTER of a node, which shares its port with the relay protocol."""
 
+    warns_of_refusals = False
     _max_half_open = MAX_NODES  # All peers may connect at once.
 
     def __init__(self, reader: MailboxReader, **options: Any) -> None:

@@ -84,6 +84,7 @@ _log = get_logger(__name__)
 class _PeerDealer(Dealer):
     """A DEALER that reports when its single connection is established or breaks."""
 
+    warns_of_refusals = False
     warns_of_unsent = False  # `Node.statistics` counts what a lost peer did not get
     plain_attributes = Dealer.plain_attributes | {"pipe", "has_timed_out"}
     push = Dealer._push

@@ -22,6 +22,7 @@ from covey.security.null import Null
 from covey.security.plain import PlainClient, PlainServer
 from covey.security.z85 import decode_z85
 from tests.messaging.helpers import soon
+from tests.waiting import until
 
 
 async def outcome(pull: Pull, security: Any) -> str:
@@ -224,3 +225,22 @@ async def test_asking_for_the_sender_without_the_option_is_an_error() -> None:
     async with Pull() as pull:
         with pytest.raises(UsageError, match="peer_info"):
             await pull.recv_message()
+
+
+async def test_both_ends_log_a_refused_key_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    server = CurveKeys.generate()
+    stranger = CurveClient(CurveKeys.generate(), server.public)
+    async with (
+        bound(CurveServer(server, CertificateDirectory(tmp_path))) as pull,
+        Push(security=stranger, linger=0, reconnect_ivl=1) as push,
+    ):
+        await push.connect(next(iter(pull._endpoints.bindings)))
+        await until(lambda: push.statistics().handshakes_failed >= 3)
+    assert caplog.text.count("unknown key") == 1
+    assert caplog.text.count("the peer refused the connection") == 1
+
+
+async def test_a_server_logs_a_client_that_has_the_wrong_server_key(caplog: pytest.LogCaptureFixture) -> None:
+    async with bound(CurveServer(CurveKeys.generate())) as pull:
+        await outcome(pull, CurveClient(CurveKeys.generate(), CurveKeys.generate().public))
+    assert "check the keys" in caplog.text

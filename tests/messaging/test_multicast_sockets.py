@@ -154,3 +154,20 @@ async def test_a_message_after_a_pause_leaves_before_the_event_loop_runs(endpoin
         pub.send_nowait(b"frame")
         (link,) = pub.statistics().connections
         assert link.multicast.packets == 1
+
+
+@pytest.mark.parametrize("kind", [Sub, XSub])
+@pytest.mark.parametrize("again", ["connect", "bind"])
+async def test_joining_an_endpoint_twice_repeats_no_message(
+    endpoint: str, kind: type[Sub | XSub], again: str
+) -> None:
+    async with kind() as sub, Pub(rate=-1, linger=0) as pub:
+        sub.subscribe()
+        for end in (sub, pub):
+            await end.connect(endpoint)
+            await getattr(end, again)(endpoint)
+        for message in (b"1", b"2", b"3"):
+            await pub.send(message)
+            assert await soon(sub.recv()) == message
+        await sub.disconnect(endpoint)
+        assert sub.connected_count() == 0

@@ -267,3 +267,16 @@ async def test_a_radio_tolerates_having_no_listener_yet() -> None:
         await dish.bind(where)
         await radio.send(b"heard", group="g")
         assert await soon(dish.recv()) == b"heard"
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("awaits", [True, False], ids=["send", "send_nowait"])
+async def test_a_burst_of_varying_sizes_is_not_dropped_over_udp(awaits: bool) -> None:
+    async with Dish() as dish, Radio() as radio:
+        await radio.connect(await dish.bind("udp://127.0.0.1:*"))
+        for number in range(3000):
+            if awaits:
+                await radio.send(bytes(number % 7))
+            else:
+                radio.send_nowait(bytes(number % 7))
+        assert radio.statistics().dropped == 0

@@ -42,8 +42,11 @@ _MAX_READS_PER_ITERATION: Final = 256
 """Reads after which a link yields to the event loop, so that a flood cannot starve other tasks."""
 _MAX_MESSAGES_PER_ITERATION: Final = 4096
 """The same limit in messages, because one read may return a whole run of datagrams (UDP_GRO)."""
-_MAX_CALLS_PER_ITERATION: Final = 64
-"""Sends after which a RADIO yields to the event loop, because the kernel may never make it wait."""
+_MAX_CALLS_PER_ITERATION: Final = 1024
+"""Sends after which a RADIO yields to the event loop, because the kernel may never make it wait.
+
+Messages of varying sizes need one each. With fewer than a socket queues between two flushes, its queue would overflow.
+"""
 _MAX_SEGMENTS: Final = 64
 """Maximum datagrams in a run. Older versions of Linux refuse more (UDP_MAX_SEGMENTS)."""
 _MAX_SEND_SIZE: Final = 65_000

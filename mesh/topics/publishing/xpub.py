@@ -107,6 +107,7 @@ class PublisherSocket(Socket):
         accepts_requests: whether there is time to answer further requests.
     """
 
+    warns_of_refusals = False
     _max_half_open = MAX_NODES  # All peers may connect at once.
     socket_type = "XPUB"
     peer_types = frozenset(("SUB", "XSUB"))

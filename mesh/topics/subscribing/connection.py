@@ -103,6 +103,7 @@ class Connection(Socket):
 
     socket_type = "XSUB"
     peer_types = frozenset(("PUB", "XPUB"))
+    warns_of_refusals = False
     warns_of_unsent = False  # It only sends requests, and repeats them on the next connection.
     __setattr__ = object.__setattr__  # The base class checks option names, which is slow.
 

@@ -86,6 +86,7 @@ class Core(BlockingSocket[Any]):
             context_state.remove(self)
             raise ZMQError(error.errno) from None
         self.socket.warns_of_unsent = False  # libzmq does not warn either.
+        self.socket.warns_of_refusals = False
         self.context_state = context_state
         self.kind = kind
         self.number = next(_numbers)

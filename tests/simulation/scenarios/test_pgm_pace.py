@@ -1,4 +1,4 @@
-"""Whether an `epgm://` publisher waits for a slow subscriber."""
+"""Whether an `epgm://` publisher waits for a slow subscriber, while it sends and when it ends."""
 
 import asyncio
 
@@ -79,3 +79,52 @@ async def test_without_a_rate_the_slowest_sets_the_pace_for_all(world):
     fast, slow, dropped = await play(world, {"rate": -1, "recovery_ivl": 10_000})
     assert dropped > 0
     assert fast.count == slow.count == COUNT - dropped
+
+
+@pytest.mark.parametrize(("opens", "closes"), [("connect", "disconnect"), ("bind", "unbind")])
+@pytest.mark.parametrize("linger", [-1, 0])
+@simulated
+async def test_leaving_an_endpoint_sends_the_queue_within_linger(world, opens, closes, linger):
+    lan = world.link()
+    subscriber = Subscriber(world.host("subscriber", lan), covey.Sub, 0)
+
+    async def publish():
+        async with covey.Pub(rate=1000, linger=linger) as publisher:
+            await getattr(publisher, opens)(ENDPOINT)
+            await asyncio.sleep(1)
+            for _ in range(500):
+                await publisher.send(bytes(1000))
+            await getattr(publisher, closes)(ENDPOINT)
+            await asyncio.sleep(10)
+            return publisher.statistics().dropped
+
+    dropped = await world.host("publisher", lan).process().run(publish())
+    assert subscriber.count + dropped == 500
+    assert bool(dropped) == (linger == 0)
+
+
+@simulated
+async def test_a_closing_publisher_waits_for_a_subscriber_whose_queue_has_long_been_full(world):
+    lan = world.link()
+
+    async def subscribe():
+        async with covey.Sub(rcvhwm=5, rcvbuf=20_000) as subscriber:
+            subscriber.subscribe(b"")
+            await subscriber.connect(ENDPOINT)
+            await asyncio.sleep(28)
+            async with asyncio.timeout(5):
+                while await subscriber.recv() != b"last":
+                    pass
+            return subscriber.statistics().lost
+
+    async def publish():
+        async with covey.Pub(rate=RATE) as publisher:
+            await publisher.connect(ENDPOINT)
+            for _ in range(200):
+                await asyncio.sleep(0.1)
+                await publisher.send(bytes(1000))
+            await publisher.send(b"last")
+
+    reading = world.host("subscriber", lan).process().run(subscribe())
+    await world.host("publisher", lan).process().run(publish())
+    assert await reading > 0
