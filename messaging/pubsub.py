@@ -259,7 +259,15 @@ class Publisher(AddressedSender):
             self._batcher.queued(len(pipes))
         return True
 
+    def has_room_for(self, first_frame: bytes) -> bool:
+        """Return whether a message with this topic can be sent without waiting."""
+        return not (self._blocks_when_full and any(pipe.full for pipe in self._matching(first_frame)))
+
     def _recipients(self, topic: bytes) -> Sequence[Pipe]:
+        """Return the peers that get the message that is being sent."""
+        return self._matching(topic) if self.invert_matching else self._table.match(topic)
+
+    def _matching(self, topic: bytes) -> Sequence[Pipe]:
         if not self.invert_matching:
             return self._table.match(topic)
         matching = set(self._table.match(topic))

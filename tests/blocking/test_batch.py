@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
 
@@ -174,3 +175,10 @@ def test_a_socket_that_may_drop_messages_sends_no_batches_to_a_peer_in_its_proce
         for _ in range(200):
             sender.send_multipart([b"peer", b""])
             assert not sender._fast.batch
+
+
+def test_a_receiver_that_does_not_wait_gets_the_batch_of_another_thread():
+    with covey.Pull(rcvhwm=0) as pull, covey.Push(sndhwm=0) as push, ThreadPoolExecutor(1) as other:
+        push.connect(pull.bind("inproc://results"))
+        for _ in range(other.submit(_open_batch, push).result()):
+            assert pull.recv_nowait() == b""

@@ -13,6 +13,8 @@ import pytest
 
 from covey.blocking.helper import helper
 from covey.blocking.loop import Loop
+from covey.blocking.socket import new_poller
+from covey.native import POLLIN
 from covey.system.threads import ThreadCache
 from tests.marks import not_on_windows
 from tests.waiting import blocking_until
@@ -187,3 +189,21 @@ def test_no_call_is_stuck_while_threads_take_over_the_loop_from_each_other(loop,
         with loop:
             cache.release()
         blocking_until(lambda: loop.descriptor < 0 or not loop.has_waiter)
+
+
+@needs_helper
+def test_a_thread_that_always_finds_its_descriptor_ready_is_told_to_run_the_loop(loop):
+    near, far = socket.socketpair()
+    with near, far:
+        far.send(b"request")
+        poller = new_poller()
+        poller.register(near, POLLIN)
+        deadline = time.monotonic() + 60
+        loop.run_pending()
+        while True:
+            with loop.lock:
+                if not loop.is_check_pending:
+                    helper().check_later(loop, loop.tick)  # The loop counts as busy.
+                if loop.poll(poller, near.fileno(), None) is None:
+                    break
+            assert time.monotonic() < deadline

@@ -66,6 +66,7 @@ class Batch(list[Any]):
     may close the batch meanwhile, so it must call `send` if `limit` is 0 afterwards.
 
     Attributes:
+        loop: the event loop of its socket.
         limit: the number of messages that the batch may have; 0 while it is closed.
         last_sent: the monotonic time at which the socket last sent a message or a batch.
         min_burst_length: the number of messages in a row after which the batch opens.
@@ -78,18 +79,18 @@ class Batch(list[Any]):
         "_free_bytes",
         "_has_large",
         "_has_timer",
-        "_loop",
         "_max_size",
         "_outlet",
         "_thread",
         "last_sent",
         "limit",
+        "loop",
         "min_burst_length",
         "small",
     )
 
     def __init__(self, loop: Loop, outlet: Outlet) -> None:
-        self._loop = loop
+        self.loop = loop
         self._outlet = outlet
         self._asks_outlet = not outlet.takes_any_frames
         self._burst_length = 0
@@ -151,8 +152,8 @@ class Batch(list[Any]):
 
     def send(self) -> None:
         """Write the batch from outside the event loop."""
-        if not self._loop.is_closed():
-            with self._loop:
+        if not self.loop.is_closed():
+            with self.loop:
                 self.write()
 
     def discard(self) -> None:
@@ -178,13 +179,26 @@ class Batch(list[Any]):
         # The message that fills the queues is sent alone, so that `can_send` holds while a batch is open.
         self.limit = min(count - 1, _MAX_MESSAGES)
         open_batches[id(self)] = self
-        self._loop.batches[id(self)] = self.write
+        self.loop.batches[id(self)] = self.write
 
     def write(self) -> None:
         """Close the batch, and queue its messages. Some remain only if their peers have left meanwhile."""
-        self._close()
-        if not self:
-            return
+        self.limit = 0
+        try:
+            if self:
+                self._write_messages()
+        finally:
+            self._close()  # Until now, a receiver in another thread must be able to find the batch.
+
+    def force(self, frames: Sequence[bytes]) -> None:
+        """Send a message even if its queue is full, or keep it until there is a peer."""
+        self.append(frames[0] if len(frames) == 1 else [*frames])
+        self._has_large = True
+        self.write()
+        if self and not self._has_timer:
+            self._start_timer()
+
+    def _write_messages(self) -> None:
         messages = self.copy()  # Another thread may still be appending one.
         has_large = self._has_large
         self._has_large = False
@@ -197,10 +211,10 @@ class Batch(list[Any]):
     def _close(self) -> None:
         self.limit = 0
         open_batches.pop(id(self), None)
-        self._loop.batches.pop(id(self), None)
+        self.loop.batches.pop(id(self), None)
 
     def _start_timer(self) -> None:
-        loop = self._loop
+        loop = self.loop
         self._has_timer = True
         loop.call_later(BATCH_TICK, self._on_timer)
         loop.bursts_running += 1
@@ -211,7 +225,7 @@ class Batch(list[Any]):
 
     def _on_timer(self) -> None:
         """Write the batch, and stop the timer once the burst has ended."""
-        loop = self._loop
+        loop = self.loop
         is_closed = self._outlet.socket.closed
         if not is_closed:
             self.write()

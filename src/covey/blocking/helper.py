@@ -52,6 +52,7 @@ class ServicedLoop(Protocol):
     is_batching: bool
     is_watched: bool
     is_check_pending: bool
+    is_run_due: bool
     last_check: tuple[float, int]
     observer: Callable[[], None] | None
 
@@ -140,6 +141,7 @@ class Helper:
         is_busy = loop.waits - waits > _BUSY_RATE * max(0.0, now - checked_at)
         tick = BATCH_TICK if loop.is_batching else loop.tick
         if is_busy and loop.is_check_pending:
+            loop.is_run_due = True
             self._check_times[loop] = now + tick  # This needs no lock, which would interrupt the program.
             return
         with loop.lock:

@@ -82,6 +82,7 @@ class Loop(NativeLoop):
         tick: seconds between the helper's checks while threads keep using the loop.
         is_watched: whether the helper runs the loop as soon as it has something to do.
         is_check_pending: whether the helper leaves the loop alone until its next check.
+        is_run_due: set by the helper, so that a thread that always finds its message in `poll` runs the loop too.
         last_check: the time of the helper's last check, and the count of `waits` then.
         can_wait: set in `with loop` to leave pending callbacks to the next call, or to the helper.
         is_batching: whether such callbacks are pending.
@@ -121,6 +122,7 @@ class Loop(NativeLoop):
         self.tick = TICK
         self.is_watched = False
         self.is_check_pending = False
+        self.is_run_due = False
         self.last_check = monotonic(), 0
         self.can_wait = False
         self.is_batching = False
@@ -241,7 +243,7 @@ class Loop(NativeLoop):
             self._close_if_requested()
             self.hand_to_helper()
 
-    def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool:
+    def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool | None:
         """Wait for a descriptor instead of running the loop. The lock must be held exactly once.
 
         Args:
@@ -250,13 +252,13 @@ class Loop(NativeLoop):
             timeout: in seconds; None for no limit.
 
         Returns:
-            Whether it is ready; False after a timeout, or if the loop must run first.
+            True if it is ready; False after a timeout; None if the loop must run first.
         """
         due = self.due
-        if self._leader or self.pollers:
-            return False
+        if self._leader or self.pollers or self.is_run_due:
+            return None
         if not due or self._is_in_greenlet():
-            return False
+            return None
         if due != _NEVER:
             left = due - monotonic()
             timeout = left if timeout is None or left < timeout else timeout
@@ -267,13 +269,15 @@ class Loop(NativeLoop):
         try:
             ready = self.lock.wait(poller.poll, None if timeout is None else max(0.0, timeout) * 1000)
         except Interrupted:
-            return False
+            return None
         finally:
             self._leader = 0
             self._is_woken = False
             if self._followers or not self.is_check_pending:
                 self._hand_over()
-        return bool(ready) and descriptor in (ready[0][0], ready[-1][0])
+        if ready:
+            return descriptor in (ready[0][0], ready[-1][0]) or None
+        return None if due <= monotonic() else False
 
     @property
     def has_waiter(self) -> bool:
@@ -536,6 +540,7 @@ class Loop(NativeLoop):
         """
         logs.install()
         self.uses += 1
+        self.is_run_due = False
         self._is_done = is_done
         self._until = until
         self._iterations = 0
@@ -545,7 +550,7 @@ class Loop(NativeLoop):
         self._leader = _get_ident()
         try:
             if self.batches:
-                self.call_soon(self._write_batches)  # It precedes the callbacks of this iteration's events.
+                self.call_soon(self.write_batches)  # It precedes the callbacks of this iteration's events.
             self.run_forever()  # This stops after the first event, which usually ends the wait.
             if is_done is None or (self.due and is_done()):
                 return True
@@ -563,7 +568,7 @@ class Loop(NativeLoop):
             if self._should_close:
                 self._close_if_requested()
 
-    def _write_batches(self) -> None:
+    def write_batches(self) -> None:
         """Write the open batches, because the next event may change who would get their messages."""
         for write in [*self.batches.values()]:
             write()
@@ -633,7 +638,7 @@ class Loop(NativeLoop):
         changes = self._selecting.changes
         ready = self.lock.wait(select, timeout)
         if self.batches and ready:
-            self._write_batches()
+            self.write_batches()
         # asyncio still handles an event after `stop`, which saves an iteration. A wake-up needs that iteration, because
         # reading it may also consume the wake-up of a callback that comes too late for this one.
         if self._is_first_wait and len(ready) == 1 and ready[0][0].fd not in self._own_descriptors:

@@ -27,10 +27,12 @@ class Outlet:
     """The sending side of a socket. This base class is for the types that have nothing to batch, such as REQ.
 
     Attributes:
+        has_batches: whether the type can send batches at all.
         takes_single_frames: whether the socket can send any single frame, so that `accepts` need not be asked.
         takes_any_frames: the same for several frames.
     """
 
+    has_batches = False
     takes_single_frames = True
     takes_any_frames = True
 
@@ -40,6 +42,10 @@ class Outlet:
     def send(self, frames: Sequence[bytes]) -> None:
         """Send one message without a batch, and without waiting."""
         self.socket.send_multipart_nowait(frames)
+
+    def has_room_for(self, first_frame: bytes) -> bool:
+        """Return whether a message that begins with this frame can be sent without waiting."""
+        return bool(self.socket.can_send)
 
     def room(self) -> tuple[int, int, int]:
         """Return the number of messages that a batch may have, their total size, and the size of each, in bytes."""
@@ -56,6 +62,8 @@ class Outlet:
 
 class _RoundRobin(Outlet):
     """PUSH, DEALER and PAIR."""
+
+    has_batches = True
 
     def room(self) -> tuple[int, int, int]:
         writable = self.socket._writable
@@ -93,8 +101,13 @@ class _SingleFrames(_RoundRobin):
 class _Topics(Outlet):
     """PUB and XPUB."""
 
+    has_batches = True
+
     def send(self, frames: Sequence[bytes]) -> None:
         self.socket._distribute_without_run(as_message(frames))
+
+    def has_room_for(self, first_frame: bytes) -> bool:
+        return bool(self.socket.has_room_for(first_frame))
 
     def room(self) -> tuple[int, int, int]:
         socket = self.socket
@@ -154,8 +167,14 @@ class _Groups(_Topics):
 class _Routes(Outlet):
     """ROUTER, whose messages begin with a routing id."""
 
+    has_batches = True
     takes_single_frames = False
     takes_any_frames = False
+
+    def has_room_for(self, first_frame: bytes) -> bool:
+        pipe = self._pipe_of(first_frame)
+        waits = getattr(self.socket, "router_mandatory", True)
+        return pipe is None or not pipe.full or not waits
 
     def room(self) -> tuple[int, int, int]:
         return _UNLIMITED, self.socket.limits.sent_bytes // 2, _UNLIMITED

@@ -12,7 +12,7 @@ from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI
 
 from .batch import note_wait, open_batches, send_own_batches
 from .signals import signals
-from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket, new_poller
+from .socket import CAN_RECEIVE, CAN_SEND, MAX_SENDER_DELAY, BlockingSocket, new_poller
 
 HAS_ERROR = 4
 HAS_URGENT = 8
@@ -40,7 +40,7 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
     if len(items) == 1 and isinstance(only := items[0][0], BlockingSocket):
         ready = only.wait(items[0][1], timeout)
         return [(only, ready)] if ready else []
-    found = _ready_now(items)
+    found = _ready_now(items, collects=timeout is not None and timeout < MAX_SENDER_DELAY)
     if found:
         return found
     if open_batches:
@@ -56,13 +56,15 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
     return found
 
 
-def _ready_now(items: Sequence[tuple[Item, int]]) -> list[tuple[Item, int]]:
+def _ready_now(items: Sequence[tuple[Item, int]], *, collects: bool = False) -> list[tuple[Item, int]]:
     """Return the items that are ready. Only sockets that may have news run their loops."""
     poller = new_poller()
     for item, wanted in items:
         if isinstance(item, int):
             poller.register(item, _mask(wanted))
         elif wanted != CAN_RECEIVE or not item.received:
+            if collects and wanted & CAN_RECEIVE:
+                item.collect()
             poller.register(item.loop.descriptor, POLLIN)
     events = dict(poller.poll(0))
     found: list[tuple[Item, int]] = []

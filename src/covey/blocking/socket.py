@@ -36,6 +36,8 @@ CAN_SEND = 2
 _LOOP_INTERVAL = 0.001
 """Seconds between runs of the event loop during a burst. The sending thread never waits then, so nothing else would
 handle new peers and heartbeats."""
+MAX_SENDER_DELAY = 0.1
+"""Seconds within which a sender in this process passes on what it holds. A shorter wait has to fetch that itself."""
 
 
 def new_poller() -> Any:
@@ -124,7 +126,8 @@ class BlockingSocket(Generic[S]):
         now = monotonic()
         is_burst = not self.is_lockstep and batch.continues_burst(now, is_async=is_async)
         if polls:
-            self.poll_events()
+            self._read_arrived()
+            self._observe()  # A task may be waiting for what was just read.
         with loop:
             loop.waits += 1
             if is_burst:
@@ -263,6 +266,9 @@ class BlockingSocket(Generic[S]):
             WouldBlock: there was no room within `timeout` seconds; 0 to hand over only what fits.
         """
         self.send_batches()
+        if self.loop.batches:  # Those of other threads may be meant for this socket, over `inproc://`.
+            with self.loop:
+                self.loop.write_batches()
         while self.batch and timeout != 0 and not self.socket.closed:
             if not self.wait(CAN_SEND, timeout):
                 raise WouldBlock("every peer's queue is full, or there is no peer")
@@ -356,16 +362,25 @@ class BlockingSocket(Generic[S]):
 
     def poll_events(self, *, has_work: bool = False) -> int:
         """Read what has arrived, and return the state. `has_work` says that the event loop is known to have work."""
+        self._read_arrived(has_work=has_work)
+        if self._signal is not None:
+            self._seen = (
+                0  # Any change from here on is news, even if the helper sees it before this thread does.
+            )
+            self._signal.clear()
+        self._seen = self.state
+        return self._seen
+
+    def _read_arrived(self, *, has_work: bool = False) -> None:
         if self.batch:
             self.batch.send()
         self.drop_unwanted()
         self.loop.waits += 1  # A thread that keeps polling runs the loop, so the helper need not.
         if (has_work or self._has_work()) and not self._read_all():
             self.loop.run_pending()
-        if self._signal is not None:
-            self._signal.clear()
-        self._seen = self.state
-        return self._seen
+
+    def collect(self) -> None:
+        """Fetch the messages that senders in other event loops still hold for this socket. Only pyzmq's have any."""
 
     def _has_work(self) -> bool:
         """Return whether the event loop has something to do, which costs far less than running it."""
@@ -410,6 +425,13 @@ class BlockingSocket(Generic[S]):
         """Wait as `wait` does. What arrives may be read ahead into `queue`, which saves entering the loop again."""
         if open_batches or self.batch:
             self.send_batches(will_wait=timeout != 0)
+        if timeout is not None and timeout < MAX_SENDER_DELAY and wanted & CAN_RECEIVE:
+            self.collect()
+        if wanted == CAN_RECEIVE | CAN_SEND and self.state == CAN_SEND:
+            self._read_arrived()  # The socket is ready already, so no wait would read for it.
+            if state := self.state:
+                self.check()
+                return state
         until = None if timeout is None else monotonic() + timeout
         if self.is_lockstep and wanted & CAN_RECEIVE and timeout != 0:
             body = self.exchange_receive(timeout)
@@ -448,8 +470,9 @@ class BlockingSocket(Generic[S]):
                 if self._direct < 0:
                     return None
                 left = None if until is None else until - monotonic()
-                if not loop.poll(self._poller, self._direct, left):
-                    has_timed_out = until is not None and monotonic() >= until
+                is_readable = loop.poll(self._poller, self._direct, left)
+                if not is_readable:
+                    has_timed_out = is_readable is False and until is not None and monotonic() >= until
                     return 0 if has_timed_out else None
                 with loop:
                     link.read()
@@ -534,9 +557,10 @@ class BlockingSocket(Generic[S]):
 
     def _observe(self) -> None:
         """Make the descriptor readable if the socket has become ready."""
+        if self._signal is None:
+            return
         state = self.state
-        has_news = state & CAN_RECEIVE or state & ~self._seen
-        if has_news and self._signal is not None:
+        if state & CAN_RECEIVE or state & ~self._seen:
             self._signal.set()
 
     # -- closing ----------------------------------------------------------------------------------------------

@@ -17,8 +17,7 @@ from zmq.constants import Flag, SocketType
 from zmq.error import ContextTerminated, ZMQError
 
 import covey
-from covey.blocking.loop import Loop
-from covey.blocking.socket import CAN_SEND, BlockingSocket
+from covey.blocking.socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 from covey.errors import WouldBlock
 from covey.security.null import Null
 from covey.transports import socket_pairs
@@ -26,6 +25,7 @@ from covey.transports.zmtp.events import PeerProperties
 
 from .context import ContextState
 from .filters import AcceptFilters
+from .inproc import SocketLoop
 from .security import Credentials
 
 _CLASSES = {
@@ -73,6 +73,7 @@ class Core(BlockingSocket[Any]):
     """
 
     all: ClassVar[dict[int, Core]] = {}
+    loop: SocketLoop
 
     def __init__(self, context_state: ContextState, kind: int) -> None:
         if kind not in _CLASSES:
@@ -81,7 +82,9 @@ class Core(BlockingSocket[Any]):
         try:
             node = sys.modules[__package__].mesh_node
             options = context_state.socket_defaults()
-            super().__init__(Loop(), _CLASSES[SocketType(kind)], reconnect_ivl_max=0, node=node, **options)
+            super().__init__(
+                SocketLoop(), _CLASSES[SocketType(kind)], reconnect_ivl_max=0, node=node, **options
+            )
         except OSError as error:
             context_state.remove(self)
             raise ZMQError(error.errno) from None
@@ -100,7 +103,6 @@ class Core(BlockingSocket[Any]):
         self.is_closed = False
         self._tagged_sender: PeerProperties | None = None
         self._described: tuple[PeerProperties | None, dict[str, str]] = None, {}
-        self._is_local = False
         self.parts: dict[int, list[bytes]] = {}
         self._resolved: dict[str, str] = {}
         self.all[self.number] = self
@@ -110,16 +112,48 @@ class Core(BlockingSocket[Any]):
     def send_frame(self, frame: bytes, flags: int) -> None:
         """Add a frame to the message; the last frame sends it."""
         self.check()
+        thread = get_ident()  # Each thread has its own message.
+        parts = self.parts.get(thread)
         if flags & _SNDMORE:
-            parts = self.parts.setdefault(get_ident(), [])  # Each thread has its own message.
-            needs_room = not parts and flags & _DONTWAIT and not self.batch.limit
-            if needs_room and not self.poll_events() & CAN_SEND:
-                raise WouldBlock("no peer has room")
-            parts.append(frame)
+            if parts is None:
+                self._admit(frame, flags)
+                self.parts[thread] = [frame]
+            else:
+                parts.append(frame)
             return
-        frames = [*self.parts.pop(get_ident(), ()), frame]
-        if not self.batch.add(frames):
+        frames = [*self.parts.pop(thread, ()), frame]
+        if self.batch.add(frames):
+            return
+        try:
             self.send_frames(frames, flags)
+        except WouldBlock:
+            if parts is None or not self._outlet.has_batches:
+                raise
+            # The room has vanished since the first frame. The program would repeat only the last one.
+            with self.loop:
+                self.batch.force(frames)
+
+    def _admit(self, first_frame: bytes, flags: int) -> None:
+        """Raise WouldBlock unless a message finds room in time. As in libzmq, only its first frame may be refused."""
+        timeout = _seconds(0 if flags & _DONTWAIT else self.send_timeout)
+        if timeout is None or (timeout and not self._outlet.has_batches):
+            return  # The last frame waits, or raises the error of a socket that may not send.
+        if self.loop.inproc_endpoints and not self.batch.limit:
+            self._read_arrived()  # A disconnection must take effect immediately.
+            self._observe()
+
+        def has_room() -> bool:
+            return self._outlet.has_room_for(first_frame)
+
+        with self.loop.lock:
+            if has_room():
+                return
+        self.send_batches(will_wait=timeout > 0)
+        self.loop.wait(lambda: has_room() or self.interruption, timeout)
+        self.check()
+        with self.loop.lock:
+            if not has_room():
+                raise WouldBlock("no peer has room")
 
     def send_frames(self, frames: list[bytes], flags: int, *, is_async: bool = False) -> None:
         """Send a whole message; see `send` for `is_async`."""
@@ -129,7 +163,7 @@ class Core(BlockingSocket[Any]):
                 raise ZMQError(errno.EHOSTUNREACH)
             return  # libzmq drops it too, because it finds no peer of that name.
         # With `inproc://`, disconnections and subscriptions must take effect immediately.
-        polls = self._is_local and (bool(flags & _DONTWAIT) or self.kind in _PUBLISHERS)
+        polls = bool(self.loop.inproc_endpoints) and (bool(flags & _DONTWAIT) or self.kind in _PUBLISHERS)
         timeout = _seconds(0 if flags & _DONTWAIT else self.send_timeout)
         self.send(frames, timeout, polls=polls, is_async=is_async)
 
@@ -184,7 +218,35 @@ class Core(BlockingSocket[Any]):
     @property
     def state(self) -> int:
         """Whether the socket is ready to send or receive, as flags of `zmq.EVENTS`."""
-        return super().state | bool(self.unread_frames)
+        state = super().state | bool(self.unread_frames)
+        if self.kind == _ROUTER and self.socket.router_mandatory:
+            with self.loop.lock:
+                if all(pipe.full for pipe in self.socket._routes.values()):
+                    state &= ~CAN_SEND
+        return state
+
+    def events(self) -> int:
+        """Return the option `zmq.EVENTS`."""
+        self.collect()
+        return self.poll_events()
+
+    def collect(self) -> None:
+        """Make `inproc://` peers write what they hold, until a message has arrived or nothing more does."""
+        if not self.loop.inproc_endpoints:
+            return
+        while (peers := self.loop.peers_with_unsent()) and not self.state & CAN_RECEIVE:
+            before = self._received_bytes()
+            for peer in peers:
+                with peer:
+                    peer.write_batches()
+                peer.run_pending()
+            self._read_arrived()
+            if self._received_bytes() == before:
+                return
+
+    def _received_bytes(self) -> int:
+        with self.loop.lock:
+            return sum(pipe.link.received for pipe in self.socket._pipes if pipe.link is not None)
 
     # -- endpoints ----------------------------------------------------------------------------------------
 
@@ -195,9 +257,10 @@ class Core(BlockingSocket[Any]):
         """
         if not endpoint.startswith(_INPROC):
             return endpoint
-        self._is_local = True
         name = endpoint.removeprefix(_INPROC)
-        return f"{socket_pairs.SCHEME}{self.context_state.number}/{name}"
+        translated = f"{socket_pairs.SCHEME}{self.context_state.number}/{name}"
+        self.loop.inproc_endpoints.add(translated)
+        return translated
 
     def bind(self, endpoint: str) -> None:
         """Listen on an endpoint."""

@@ -153,7 +153,7 @@ def _topics_count(core: Core) -> Any:
 
 
 _COMPUTED: Final[dict[int, Callable[[Core], Any]]] = {
-    SocketOption.EVENTS: lambda core: core.poll_events(),
+    SocketOption.EVENTS: lambda core: core.events(),
     SocketOption.FD: lambda core: core.fileno(),
     SocketOption.LAST_ENDPOINT: lambda core: core.last_endpoint.encode(),
     SocketOption.RCVTIMEO: lambda core: core.receive_timeout,
