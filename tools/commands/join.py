@@ -120,18 +120,18 @@ def by_code(
 
     status = run_interruptible(join)
     if joined:
-        _report_joined(joined[0], store, as_json=as_json)
+        _report_joined(joined[0], store, replace=replace, as_json=as_json)
     return status
 
 
-def _report_joined(joined: NewMember, store: Store, *, as_json: bool) -> None:
+def _report_joined(joined: NewMember, store: Store, *, replace: bool, as_json: bool) -> None:
     if as_json:
         write_json(asdict(joined))
     else:
         if joined.former:
             write_notice(f"the previous membership was moved to {printable(joined.former)}")
         write_line(printable(f"{store.holder} is a member of the mesh {joined.mesh!r}"))
-    if joined.former:
+    if replace:  # Even without a backup, programs may be running with the machine's membership.
         report_restart(joined.mesh)
     report_access(store, joined.mesh)
     if not as_json:
