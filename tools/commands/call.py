@@ -94,8 +94,9 @@ def command(
     async def call() -> int:
         status = 0
         async with node:
+            target = Target(node, service, peer, wait)
             try:
-                target = await find_provider(node, service, peer, wait)
+                await target.find()
             except NoRoute as error:
                 report_failure(service, error, no_peers_text(node) or original_text(error), as_json=as_json)
                 return 1
@@ -105,14 +106,59 @@ def command(
                         node, service, message, tags, timeout, encoding, properties, as_json=as_json
                     )
                 else:
-                    has_succeeded = await call_once(
-                        node, service, message, target, timeout, encoding, properties, as_json=as_json
-                    )
+                    has_succeeded = await target.call(message, timeout, encoding, properties, as_json=as_json)
                 if not has_succeeded:
                     status = 1
         return status
 
     return run_interruptible(call)
+
+
+class Target:
+    """The provider that --peer names, also after it has restarted with a new uuid; without a name, any provider."""
+
+    def __init__(self, node: Node, service: str, name: str | None, wait: float) -> None:
+        self._node = node
+        self._service = service
+        self._name = name
+        self._wait = wait
+        self._uuid: UUID | None = None
+        self._has_failed = False
+
+    async def find(self) -> None:
+        """Wait for the provider.
+
+        Raises:
+            NoRoute: the named peer was not found.
+        """
+        self._uuid = await find_provider(self._node, self._service, self._name, self._wait)
+
+    async def call(
+        self,
+        data: bytes,
+        timeout: float,
+        encoding: EncodingName | None,
+        properties: dict[str, str],
+        *,
+        as_json: bool,
+    ) -> bool:
+        """Like `call_once`."""
+        # After a failure, the earlier run may be dead without having exited yet.
+        if self._name is not None and (self._has_failed or not self._is_present()):
+            try:
+                await self.find()
+            except NoRoute as error:
+                if not self._is_present():  # Otherwise the name has only become ambiguous.
+                    report_failure(self._service, error, original_text(error), as_json=as_json)
+                    return False
+        has_succeeded = await call_once(
+            self._node, self._service, data, self._uuid, timeout, encoding, properties, as_json=as_json
+        )
+        self._has_failed = not has_succeeded
+        return has_succeeded
+
+    def _is_present(self) -> bool:
+        return any(peer.uuid == self._uuid for peer in self._node.peers())
 
 
 async def find_provider(node: Node, service: str, peer: str | None, wait: float) -> UUID | None:
