@@ -67,7 +67,8 @@ def command(
     FILE is an MCAP file, from `covey record` or another program, or the folder of a ROS 2 bag.
 
     Messages go to the mesh `playback` unless --mesh is given; `covey sub --mesh playback` shows them. On a terminal,
-    space pauses and resumes, and `n` publishes the next message.
+    space pauses and resumes, and `n` publishes the next message. A subscriber that leaves or dies during the playback
+    does not make the command fail.
 
     {patterns}
 

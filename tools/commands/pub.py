@@ -58,6 +58,8 @@ class Receipt(msgspec.Struct):
     """With --retain, the names of the nodes that have stored the last message."""
     storage_problem: str = ""
     """With --retain, why that message may not outlast the command."""
+    is_for_keepers: bool = False
+    """Whether it is a single value with --retain, which subscribers that miss it get from the keepers."""
 
     def note(self, receivers: int) -> None:
         """Count one message."""
@@ -73,7 +75,9 @@ class Receipt(msgspec.Struct):
 
     @property
     def is_success(self) -> bool:
-        """Whether each message reached a node, and no subscriber may lack one."""
+        """Whether each message reached a node and no subscriber may lack one, or else the keepers have the value."""
+        if self.is_for_keepers:
+            return not self.storage_problem
         if not self.messages:
             return True
         may_lack_messages = self.dropped or self.lost_receivers or self.unreached_count
@@ -115,8 +119,8 @@ def command(
     as fast as the slowest subscriber reads them. The exit status is 1 if a message reached no node, if a subscriber
     did not connect, died or stopped answering, or if the last subscriber left before it had every message. One that
     leaves while another remains does not count, nor does one that asks only for the latest or for fresh messages.
-    A subscriber may have received a message without processing it. With --retain, the status is also 1 if no keeper
-    has stored the value, or if a keeper or broker has failed to.
+    A subscriber may have received a message without processing it. With --retain, the status is 1 if no keeper
+    has stored the value, or if a keeper or broker has failed to. Subscribers then count only if DATA is `-`.
     """
     if keep and retain:
         raise click.UsageError("--keep stays running and --retain exits; give only one of them")
@@ -218,7 +222,7 @@ async def retain_all(
     from covey.mesh.internal import confirm_kept
     from covey.mesh.values.codec import text_encoding
 
-    receipt = Receipt(topic)
+    receipt = Receipt(topic, is_for_keepers=not is_stream)
     try:
         if is_stream:
             # A line is known to be the last only after it was sent, and confirming each would slow down the stream.
