@@ -402,6 +402,7 @@ class PublisherSocket(Socket):
     def pipe_closing(self, pipe: Pipe) -> None:
         """Keep the socket from counting unsent frames as messages, unless they are."""
         if not self._is_plain(pipe):
+            self.give_out()  # Dropping the pipe would do so next, and count the new frame as a message.
             self._connections.dropped -= pipe.unsent
 
     def _is_plain(self, pipe: Pipe) -> bool:
