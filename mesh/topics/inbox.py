@@ -74,6 +74,8 @@ class Inbox(MessageQueue, Generic[T]):
     # Whoever creates a subscription for a special purpose sets these before opening it.
     lookback: float = 0.0
     """Seconds before `began` from which it also gets messages, because the node has just entered."""
+    is_node_new: bool = False
+    """Whether its node had just entered when it was requested."""
     forgotten: Callable[[str, UUID, int], None] | None = None
     """Called with topic, publisher and timestamp when a publisher forgets its values up to that timestamp, even if
     that happened while this node was away."""
@@ -144,7 +146,7 @@ class Inbox(MessageQueue, Generic[T]):
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         """Called with the UUID of a peer that was lost without a goodbye."""
         self.answered_by: dict[UUID, str] = {}
-        """For a snapshot, the names of the peers that have begun to answer."""
+        """For a snapshot, the names of the peers that have begun to answer, or have exited and may have had values."""
         self.spares_evasive = False
         """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
         self.prefix_warnings = PrefixWarnings()

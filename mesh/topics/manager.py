@@ -29,7 +29,6 @@ from .marks import restored_mark, with_marks
 from .message import TopicMessage
 from .multicast.threshold import Threshold
 from .properties import WAITED
-from .publishing.history import serve_locally
 from .publishing.publication import Publication
 from .subscribing.local import LocalDelivery
 from .subscribing.manager import SubscriptionManager
@@ -126,6 +125,7 @@ class Topics:
         self.will_waiter = self.publication.will_waiter
         self.confirmations = Confirmations(tasks, host, self.publication.stored.keepers)
         self._subscribing = SubscriptionManager(tasks, host, access, tombstones)
+        self._subscribing.ask_own_keepers = self.publication.stored.serve_own
         self._will_order = WillOrder(tasks, self.ask_keepers)
         self._closing: dict[asyncio.Future[None], Inbox[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
@@ -292,6 +292,7 @@ class Topics:
         kind: Any = Any,
         max_age: float | None = None,
         eager: bool = False,
+        lookback: bool = True,
         requested_at: float,
     ) -> Subscription[Any]:
         """Implement `Node.subscribe`, which was called at the monotonic time `requested_at`."""
@@ -300,11 +301,12 @@ class Topics:
 
         def start(subscription: Inbox[Any]) -> None:
             entered_at = self._host.entered_at()
-            if requested_at < entered_at + _LOOKBACK:
+            subscription.is_node_new = requested_at < entered_at + _LOOKBACK
+            if lookback and subscription.is_node_new:
                 subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
             self._open(subscription)
-            for keeper in self.publication.stored.keepers:
-                self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
+            if subscription.wants_stored:  # A keeper would only get its own file back.
+                self.publication.stored.open_own(subscription, self._subscribing)
 
         options: dict[str, Any] = {"exact": exact, "own": own, "kind": kind, "max_age": max_age}
         subscription: Inbox[Any]
@@ -333,6 +335,7 @@ class Topics:
         if subscription.is_eager and subscription.id in self._subscribing.by_id:
             self._host.watch_silent_peers(enabled=False)
         self._local.remove(subscription)
+        self.publication.stored.close_own(subscription)
         self._subscribing.remove(subscription)
         if (task := subscription._callback_task) is not None:
             self._closing[task] = subscription
@@ -345,8 +348,7 @@ class Topics:
         from .subscribing.snapshot import collect
 
         async def fill(snapshot: Inbox[Any]) -> None:
-            for keeper in self.publication.stored.keepers:
-                await keeper.deliver_to(snapshot)
+            await self.publication.stored.fill(snapshot, self._subscribing)
             await self._host.wait_for_publishers(snapshot)
             await self._subscribing.wait_complete(snapshot)
             self._subscribing.warn_if_truncated(snapshot)
@@ -367,8 +369,7 @@ class Topics:
         from .subscribing.snapshot import collect
 
         async def fill(snapshot: Inbox[Any]) -> None:
-            for keeper in self.publication.stored.keepers:
-                await keeper.deliver_to(snapshot)
+            await self.publication.stored.fill(snapshot, self._subscribing)
             with suppress(TimeoutError):
                 async with timers.timeout(timeout):
                     await self._host.wait_for_publishers(snapshot)
@@ -555,4 +556,5 @@ class Topics:
         """End all subscriptions, and disconnect from their publishers."""
         self.confirmations.close()
         self._will_order.close()
+        self.publication.stored.close()
         await self._subscribing.close()

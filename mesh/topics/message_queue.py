@@ -78,6 +78,15 @@ class MessageQueue:
         if self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT:
             self._make_room()
 
+    def queued_batches(self) -> list[Messages]:
+        """Return the messages in the queue, without removing them."""
+        return [messages for messages, _ in self._reserved] + [messages for messages, _, _ in self._batches]
+
+    @property
+    def queue_marker(self) -> tuple[int, int, int]:
+        """A value that changes whenever the queue does."""
+        return self._batches_read, self._waiting, self.dropped
+
     def _make_room(self) -> None:
         """Drop or reserve the oldest messages until the queue is within its limits."""
         while self._batches:

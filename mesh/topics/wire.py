@@ -54,6 +54,11 @@ MAX_TOTAL_WILL_BYTES: Final = 16 << 20
 Each subscriber holds a copy in advance."""
 MAX_TIME: Final = (1 << 63) - 1
 """The largest timestamp, as Unix time in nanoseconds."""
+DIRECT: Final = Struct("!BI16sQ")
+"""The kind, a subscription, a writer, and the timestamp after which it needs no copies of that writer's values."""
+DIRECT_BROKEN: Final = 0
+DIRECT_ENDED: Final = MAX_TIME
+"""In place of that timestamp: it needs copies again, and may lack the writer's present values, or has them all."""
 PREVIEW_BYTES: Final = 64
 """How much of a large value is retained for traffic reports. A table shows only its start, and every topic holds
 one."""
@@ -69,6 +74,7 @@ class Kind(enum.IntEnum):
     TOMBSTONE = 27
     WITHDRAWN = 28
     RETAINED = 29
+    DIRECT = 30
     ANSWER = 81
     CONFIRM = 82
     CONFIRMED = 83

@@ -40,6 +40,12 @@ _LOSSES = {
 @click.option(
     "--eager", is_flag=True, help="Connect to every node in advance, so that a first message is not delayed."
 )
+@click.option(
+    "--no-lookback",
+    "skips_lookback",
+    is_flag=True,
+    help="Leave out the messages of the two seconds before the start, which an earlier run may have printed.",
+)
 @json_option
 def command(
     topic: tuple[str, ...], options: MeshOptions, count: int | None, max_age: float | None, **flags: bool
@@ -72,6 +78,7 @@ async def print_messages(
     eager: bool = False,
     exact: bool = False,
     max_age: float | None = None,
+    skips_lookback: bool = False,
     timestamps: bool = False,
 ) -> None:
     """Print messages as they arrive, at most `count`."""
@@ -79,7 +86,8 @@ async def print_messages(
 
     first_match = FirstMatch(patterns, exact=exact)
     subscriptions = [
-        node.subscribe(pattern, exact=exact, max_age=max_age, eager=eager) for pattern in patterns
+        node.subscribe(pattern, exact=exact, max_age=max_age, eager=eager, lookback=not skips_lookback)
+        for pattern in patterns
     ]
     printed = 0
 

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
 
     from .reporter import TrafficReport
+    from .served import RemoteSubscription
 
 ANONYMOUS: Final = UUID(int=0)
 """Stands for a subscriber that does not say which node it is."""
@@ -49,6 +50,7 @@ class Recipient(CursorOwner, ABC):
         name: that of its node for warnings, or the UUID while the name is unknown.
         pipe: its connection; None while it has none.
         patterns: those of its subscriptions, by ID.
+        served: the subscriptions that this node's keepers serve on its connection, by ID.
         paused: the subscriptions whose queues are so long that messages with `wait=True` must wait.
         dropped: by topic, the messages that its cursors have dropped.
         presumed_lost: by topic, those that were counted as dropped at its death, although its cursors still have them.
@@ -69,6 +71,7 @@ class Recipient(CursorOwner, ABC):
         self.pipe: Pipe | None = None
         self.permitted: Patterns | None = None
         self.patterns: dict[int, TopicPattern] = {}
+        self.served: dict[int, RemoteSubscription] = {}
         self.paused: set[int] = set()
         self.dropped = Counter[str]()
         self.presumed_lost = Counter[str]()

@@ -165,6 +165,7 @@ class Session(Recipient):
             cursor.attach(None)
             cursor.discard_frames()  # Keepers answer the next connection again, by the permissions of that time.
         self._stored_until.clear()
+        self.served.clear()
         if self._memory is not None:
             self._memory.close_descriptor()
             if not keeps_memory:
@@ -227,6 +228,8 @@ class Session(Recipient):
     def _handle_other(self, frame: bytes) -> None:
         if frame[0] == Kind.INTEREST:
             self._on_interest(self, frame[1:])
+        elif frame[0] == Kind.DIRECT:
+            self._content.stored.handle_direct(self, frame)
 
     def leave_feed(self, cursor: Cursor | None = None) -> None:
         """Take a subscription, or any, out of its feed, because its batches are about to differ from the feed's."""
@@ -287,9 +290,7 @@ class Session(Recipient):
         self.has_ended = False
         if has_keeper:
             since = request.stored_since if request.wants & WANTS_HISTORY else 0
-            content.stored.serve(
-                self, request.id, pattern, since, batched=bool(request.wants & WANTS_BATCHES)
-            )
+            content.stored.serve(self, request.id, since, batched=bool(request.wants & WANTS_BATCHES))
 
     def _new_cursor(self, request: Open, pattern: TopicPattern) -> Cursor:
         log = self._log
@@ -362,6 +363,7 @@ class Session(Recipient):
         if self._content.unwatch(self, subscription_id):
             return
         self.patterns.pop(subscription_id, None)
+        self.served.pop(subscription_id, None)
         self.paused.discard(subscription_id)
         self.written_off.discard(subscription_id)
         self.delays.pop(subscription_id, None)

@@ -346,6 +346,7 @@ class Connection(Socket):
         if self._protocol is not None:
             self._protocol.close()
         self.progress.interrupt()
+        self._manager.direct.handle_interrupted(self.peer.uuid, has_seen_end=self.has_seen_end)
         if self._protocol is not None:
             self._protocol.report_behind(self.progress.streams.values())
 

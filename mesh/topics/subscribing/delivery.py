@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 from itertools import groupby
-from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, cast
 
@@ -17,12 +16,13 @@ from ...peer import Peer
 from ..inbox import MAX_DELAY, Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
-from ..marks import as_undated, is_last_words, is_retained
+from ..marks import as_undated
 from ..message import Messages, TopicMessage, message_of
 from ..stored_frames import AGE_IS_UNKNOWN, read_history, read_stored
 from ..wire import HEAD, STAMP, WITH_NUMBER, Kind
 from .backpressure import Backpressure
 from .delays import DelayMonitor
+from .direct import TellKeeper
 from .progress import Progress, Stream
 from .sinks import Subscriptions
 from .state import StreamState
@@ -162,7 +162,7 @@ class Delivery:
     def warn_of_uncounted(self, stream: Stream) -> None:
         """Warn that the publisher has released messages for a subscription before it had a cursor."""
         subscription = stream.subscription
-        is_node_new = subscription.lookback > 0 and time.monotonic() < subscription.opened_at + _JOIN_TIME
+        is_node_new = subscription.is_node_new and time.monotonic() < subscription.opened_at + _JOIN_TIME
         is_joining = is_node_new and not stream.reader.position
         if is_joining or subscription.latest:
             return  # A node that is joining, or a subscription with `latest`, does not expect every message.
@@ -196,7 +196,7 @@ class Delivery:
 
     # -- keepers and traffic reports
 
-    def handle_stored(self, subscription: Inbox[Any], frame: bytes) -> None:
+    def handle_stored(self, subscription: Inbox[Any], frame: bytes, tell_keeper: TellKeeper) -> None:
         """Handle a STORED, RETAINED or HISTORY frame."""
 
         def is_wanted(topic: bytes) -> bool:
@@ -224,22 +224,9 @@ class Delivery:
             )
             if sent == AGE_IS_UNKNOWN:
                 stored = as_undated(stored)
-            self._put_stored(subscription, stored, is_writer_running=frame[0] == Kind.RETAINED)
+            is_running = frame[0] == Kind.RETAINED
+            self._manager.put_stored(subscription, stored, tell_keeper, is_writer_running=is_running)
         self._backpressure.apply(subscription)
-
-    def _put_stored(
-        self, subscription: Inbox[Any], message: TopicMessage[Any], *, is_writer_running: bool
-    ) -> None:
-        manager = self._manager
-        position = inf
-        if not is_writer_running:
-            position = manager.prepare_for_stored(subscription, message.publisher.uuid, message.published)
-        if is_retained(message):
-            manager.retained.offer(subscription, message, is_writer_running=is_writer_running)
-            return
-        if is_last_words(message) and position != inf:
-            manager.retained.discard(subscription, message)
-        subscription.put_stored(message, position)
 
     def handle_report(self, subscription: Inbox[Any], frame: bytes) -> None:
         """Handle a TRAFFIC frame."""

@@ -25,8 +25,10 @@ from covey.timers import EarliestTimer
 from ...peer import Peer
 from ..host import UNRESTRICTED, AccessPolicy, TopicHost
 from ..interest import InterestAnswer, digest_of
+from ..marks import is_last_words, is_retained
 from ..message import TopicMessage
 from ..tombstones import TombstoneLog
+from .direct import DirectWriters, TellKeeper
 from .interests import Interests
 from .registry import Registry
 from .retained import RetainedCopies
@@ -69,6 +71,8 @@ class SubscriptionManager(Registry):
         changed: wakes tasks that wait until subscriptions are complete.
         interests: tells publishers the patterns of the subscriptions.
         retained: delivers the keepers' copies of values from `retain`.
+        direct: tells the keepers which of those copies are needless.
+        ask_own_keepers: called with a subscription that needs the stored values again.
     """
 
     def __init__(
@@ -91,6 +95,8 @@ class SubscriptionManager(Registry):
         """The progress at the peers that get a connection only when they solicit this node."""
         self.interests = Interests(self.host, self._connect_if_subscribed)
         self.retained = RetainedCopies(self)
+        self.direct = DirectWriters(self.host.uuid, self.progress_at)
+        self.ask_own_keepers: Callable[[Inbox[Any]], None] = lambda _subscription: None
         self._early_answers: BoundedTable[UUID, InterestAnswer] = BoundedTable(_MAX_DEPARTED)
         """The answers of nodes that have been met, but have not entered yet."""
         self._owed: BoundedTable[UUID, dict[int, int]] = BoundedTable(_MAX_DEPARTED)
@@ -137,6 +143,7 @@ class SubscriptionManager(Registry):
         if subscription.id not in self.by_id:  # It failed to open.
             return
         self._unregister(subscription)
+        self.direct.remove_subscription(subscription)
         self.interests.remove(subscription, self._waiting)
         if self.by_id:
             for connection in self._connections.values():
@@ -188,7 +195,7 @@ class SubscriptionManager(Registry):
         await self._wait_for_peers(subscription, has_keeper)
 
     def warn_if_truncated(self, snapshot: Inbox[Any]) -> None:
-        """Warn about the peers that began to answer a `get`, but exited before they had sent all their values."""
+        """Warn about the peers that owed a `get` their answer, but exited before they had sent all their values."""
         names = []
         for uuid, name in snapshot.answered_by.items():
             progress = self._departed.get(uuid)
@@ -253,7 +260,29 @@ class SubscriptionManager(Registry):
             return inf  # It has said goodbye, and its last messages are still arriving.
         return progress.delivered_until(subscription)
 
-    def prepare_for_stored(self, subscription: Inbox[Any], publisher: UUID, published: int) -> float:
+    def put_stored(
+        self,
+        subscription: Inbox[Any],
+        message: TopicMessage[Any],
+        keeper: TellKeeper,
+        *,
+        is_writer_running: bool,
+    ) -> None:
+        """Give a subscription a keeper's message, unless it gets that from its publisher."""
+        publisher = message.publisher.uuid
+        position = inf
+        if is_writer_running:
+            self.direct.handle_copy(keeper, subscription, publisher, message.published)
+        else:
+            position = self._prepare_for_stored(subscription, publisher, message.published)
+        if is_retained(message):
+            self.retained.offer(subscription, message, is_writer_running=is_writer_running)
+            return
+        if is_last_words(message) and position != inf:
+            self.retained.discard(subscription, message)
+        subscription.put_stored(message, position)
+
+    def _prepare_for_stored(self, subscription: Inbox[Any], publisher: UUID, published: int) -> float:
         """Let a keeper's message stand in for its publisher's, and return the subscription's position there.
 
         If the message is newer than that position, whatever the departed publisher still sends would be out of order.
@@ -308,7 +337,7 @@ class SubscriptionManager(Registry):
             has_died: whether it left without a goodbye, so that subscribers get its last words.
             last_seen: when it was last heard from, as Unix time, if known.
         """
-        self._peers.pop(uuid, None)
+        peer, _ = self._peers.pop(uuid, (None, ""))
         self._origins.pop(uuid, None)
         self._early_answers.pop(uuid, None)
         self._unreviewed.discard(uuid)
@@ -325,11 +354,13 @@ class SubscriptionManager(Registry):
         if connection is None:
             self._dead.pop(uuid, None)  # It was expelled while its last words were waiting.
             self.wills.remove(uuid)
+            if has_died and peer is not None:
+                self._expect_answer(peer)
             if uuid in self._waiting:
                 self._stop_waiting(uuid, has_died=has_died)
             return
         _log.debug("publisher %r %s", connection.peer.name, "died" if has_died else "left")
-        self._note_partial_answer(connection, has_died=has_died)
+        self._note_owed_answer(connection, has_died=has_died)
         self._retire(connection, at_once=at_once, said_goodbye=not has_died)
         self._departed[uuid] = connection.progress
         if is_expelled:
@@ -349,17 +380,19 @@ class SubscriptionManager(Registry):
             self._deliver_wills(uuid)
         self._ask_keepers(connection.progress)
 
-    def _note_partial_answer(self, connection: Connection, *, has_died: bool) -> None:
-        """Count the frame that a peer was sending at its exit as the beginning of its answer to each `get`."""
-        if not connection.has_partial_frame:
-            return
-        # The frame's recipient is unknown, because a piece does not name it. A peer that leaves in order is often
-        # finishing another subscription's message, and a warning would then also hit a `get` for which it has nothing.
-        if not has_died and len(self.by_id) > 1:
-            return
+    def _note_owed_answer(self, connection: Connection, *, has_died: bool) -> None:
+        """Let each `get` warn if a peer has exited without completing its answer, and may have had values."""
+        # The recipient of a partial frame is unknown, because a piece does not name it. A peer that leaves in order is
+        # often finishing another subscription's message, and a warning would then also hit a `get` for which it has
+        # nothing.
+        was_answering = connection.has_partial_frame and len(self.by_id) == 1
+        if has_died or was_answering or connection.has_keeper:
+            self._expect_answer(connection.peer)
+
+    def _expect_answer(self, peer: Peer) -> None:
         for subscription in self.subscriptions:
             if subscription.is_snapshot:
-                subscription.answered_by[connection.peer.uuid] = connection.peer.name
+                subscription.answered_by[peer.uuid] = peer.name
 
     def _stop_waiting(self, uuid: UUID, *, has_died: bool) -> None:
         """Handle the exit of a peer without a connection. If it returns, its progress shows what was missed."""
@@ -407,6 +440,7 @@ class SubscriptionManager(Registry):
         for subscription in self.subscriptions:
             wants_values = not (subscription.since or subscription.is_watch)
             if wants_values and progress.state(subscription) is not StreamState.LIVE:
+                self.ask_own_keepers(subscription)
                 for other in self._connections.values():
                     other.refetch_stored(subscription)
 

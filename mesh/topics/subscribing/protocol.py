@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from math import inf
 from typing import Any
+from uuid import UUID
 
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
@@ -14,7 +15,7 @@ from covey.transports.stream import StreamLink
 
 from ...peer import Peer
 from ..inbox import Inbox
-from ..wire import WITH_NUMBER, Kind
+from ..wire import DIRECT, WITH_NUMBER, Kind
 from ..withdrawals import read_withdrawal
 from .backpressure import Backpressure
 from .delays import DelayMonitor
@@ -111,6 +112,7 @@ class Protocol(ABC):
     def close(self) -> None:
         """Release what belongs to the connection, which has ended."""
         self.pipe = None
+        self._manager.direct.remove_keeper(self._tell_keeper)
 
     def write(self, frame: bytes) -> None:
         """Send a request with the others of this iteration of the event loop."""
@@ -122,7 +124,11 @@ class Protocol(ABC):
         if self.pipe is not None:
             self.pipe.flush()
 
+    def _tell_keeper(self, subscription_id: int, writer: UUID, after: int) -> None:
+        self.write(DIRECT.pack(Kind.DIRECT, subscription_id, writer.bytes, after))
+
     def _start_request(self, subscription: Inbox[Any]) -> Stream:
+        self._manager.direct.remove_subscription(subscription, self._tell_keeper)
         stream = self._progress.stream(subscription)
         if stream.state is not StreamState.LIVE:
             stream.resumed_at = stream.reader.position
@@ -136,6 +142,7 @@ class Protocol(ABC):
         stream.state = StreamState.LIVE
         stream.needs_kept = False
         stream.is_complete |= is_complete
+        self._manager.direct.handle_live(self._peer.uuid, stream)
         self.refetch_if_due(stream)
         self.report_behind([stream])
         stream.subscription.wake_readers()
@@ -178,7 +185,7 @@ class Protocol(ABC):
             self._delivery.handle_report(subscription, frame)
         elif kind in (Kind.STORED, Kind.RETAINED, Kind.HISTORY):
             self._note_answer(subscription)
-            self._delivery.handle_stored(subscription, frame)
+            self._delivery.handle_stored(subscription, frame, self._tell_keeper)
         elif kind == Kind.COMPLETE:
             stream = self._progress.stream(subscription)
             has_failed = len(frame) > WITH_NUMBER.size

@@ -8,7 +8,6 @@ import pytest
 from covey.errors import NotStored
 from covey.mesh.internal import hand_over_deletion
 from covey.mesh.topics.properties import DELETED
-from covey.mesh.topics.subscribing.retained import RetainedCopies
 from covey.mesh.topics.subscribing.traffic import overview
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
@@ -139,27 +138,6 @@ async def test_a_subscription_that_was_cut_off_gets_the_last_value(
         await asyncio.sleep(outage / 2)
     await asyncio.sleep(40)
     assert data(received) == [b"18", b"21"]
-
-
-@simulated
-async def test_a_keeper_sends_few_copies_of_a_burst_and_ends_with_the_last(world, tmp_path, monkeypatch):
-    house = House(world, tmp_path)
-    await house.keeper()
-    panel, received = await house.node("panel"), await house.follow()
-    copies = []
-    offer = RetainedCopies.offer
-
-    def record(self, subscription, value, **options):
-        copies.append(value.value)
-        offer(self, subscription, value, **options)
-
-    monkeypatch.setattr(RetainedCopies, "offer", record)
-    for value in range(50):
-        await retain(panel, value)
-    await asyncio.sleep(5)
-    assert [message.value for message in received] == [*range(50)]
-    assert len(copies) < 10
-    assert copies[-1] == 49
 
 
 @pytest.mark.parametrize("has_exited", [False, True])

@@ -257,6 +257,7 @@ async def test_a_death_is_looked_up_only_for_the_subscriptions_that_it_concerns(
 
         monkeypatch.setattr(keeper, "find", record)
         await keeper._stand_in(gateway.uuid)
+        await until(lambda: len([*filter(None, queries)]) >= 2)
         assert [query for query in queries if query] == [["tag/1"], ["tag/2"]]
 
 

@@ -1,0 +1,224 @@
+"""The subscriptions to which this node's keepers send stored messages: those of other nodes, and its own."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from ..message import Role, StoredMessage
+from ..pattern import TopicPattern
+from ..stored_frames import as_message, history_frame, stored_frame
+from ..wire import WITH_NUMBER, Kind
+
+if TYPE_CHECKING:
+    from covey.messaging.pipe import Pipe
+    from covey.messaging.waiting import WaitQueue
+    from covey.security.trust.patterns import Patterns
+
+    from ..inbox import Inbox
+    from ..subscribing.direct import TellKeeper
+    from ..subscribing.manager import SubscriptionManager
+
+
+class ServedSubscriber(Protocol):
+    """A subscribing node.
+
+    Attributes:
+        patterns: those of its subscriptions, by ID.
+        served: the subscriptions that keepers have answered on its connection, by ID.
+        paused: the subscriptions that have no room.
+    """
+
+    is_plain: bool
+    pipe: Pipe | None
+    patterns: dict[int, TopicPattern]
+    served: dict[int, RemoteSubscription]
+    paused: set[int]
+    permitted: Patterns | None
+
+    def send_stored(self, subscription_id: int, frames: Sequence[bytes]) -> None:
+        """Send frames for a subscription, behind its earlier ones."""
+        ...
+
+    def is_sending_to(self, subscription_id: int) -> bool:
+        """Return whether such frames are still waiting."""
+        ...
+
+
+class ServedSubscription(ABC):
+    """A subscription, and what the keepers still owe it. That is only names, because the file has the values.
+
+    Attributes:
+        pending_topics: those whose values it is to get.
+        pending_writers: the nodes all of whose values it is to get.
+        is_catching_up: whether a task is sending those.
+        direct: by writer, the timestamp after which it gets the values of `retain` from the writer itself.
+    """
+
+    def __init__(self, pattern: TopicPattern) -> None:
+        self.pattern = pattern
+        self.pending_topics: set[str] = set()
+        self.pending_writers: set[UUID] = set()
+        self.is_catching_up = False
+        self.direct: dict[UUID, int] = {}
+
+    def gets_directly(self, writer: UUID, published: int) -> bool:
+        """Return whether it needs no copy of a running writer's value."""
+        return published > self.direct.get(writer, published)
+
+    def lacking(self, messages: list[StoredMessage]) -> list[StoredMessage]:
+        """Leave out the values that it gets from their writers."""
+        if not self.direct:
+            return messages
+        return [
+            message
+            for message in messages
+            if message.role is not Role.RETAINED or not self.gets_directly(message.uuid, message.published)
+        ]
+
+    @property
+    @abstractmethod
+    def is_open(self) -> bool:
+        """Whether it still takes messages."""
+
+    @property
+    @abstractmethod
+    def has_room(self) -> bool:
+        """Whether it can take another page."""
+
+    @abstractmethod
+    async def wait_for_change(self) -> None:
+        """Wait until it may have room, or has ended."""
+
+    @abstractmethod
+    def send(self, page: list[StoredMessage], *, batched: bool = False) -> None:
+        """Deliver messages. With `batched`, they are history, which can share a frame."""
+
+    @abstractmethod
+    def complete(self, *, has_failed: bool) -> None:
+        """End the answer to its request. A failure counts as a missed message."""
+
+
+class RemoteSubscription(ServedSubscription):
+    """One request of another node, for as long as its connection lasts.
+
+    Args:
+        changes_of: returns what wakes the tasks that wait for a connection.
+        lead: returns the nanoseconds by which this node's timestamps are ahead of this machine's time.
+    """
+
+    def __init__(
+        self,
+        subscriber: ServedSubscriber,
+        subscription_id: int,
+        changes_of: Callable[[Pipe], WaitQueue],
+        lead: Callable[[], int],
+    ) -> None:
+        super().__init__(subscriber.patterns[subscription_id])
+        self._subscriber = subscriber
+        self._id = subscription_id
+        self._pipe = subscriber.pipe
+        self._changes_of = changes_of
+        self._lead = lead
+
+    @property
+    def is_open(self) -> bool:
+        """Implement `ServedSubscription.is_open`."""
+        # A request that is repeated has the same ID, but a new pattern object.
+        is_current = self._subscriber.patterns.get(self._id) is self.pattern
+        return is_current and self._subscriber.pipe is self._pipe
+
+    @property
+    def has_room(self) -> bool:
+        """Implement `ServedSubscription.has_room`."""
+        return not self._subscriber.is_sending_to(self._id) and self._id not in self._subscriber.paused
+
+    async def wait_for_change(self) -> None:
+        """Implement `ServedSubscription.wait_for_change`."""
+        assert self._pipe is not None
+        await self._changes_of(self._pipe).wait()
+
+    def send(self, page: list[StoredMessage], *, batched: bool = False) -> None:
+        """Implement `ServedSubscription.send`."""
+        if (permitted := self._subscriber.permitted) is not None:
+            page = [message for message in page if permitted.allows(message.topic)]
+        if not page:
+            return
+        # Subscribers know only the clock of the timestamps, which does not follow steps of the system clock.
+        shift = self._lead()
+        if batched:
+            frames = [history_frame(self._id, page, shift)]
+        else:
+            frames = [stored_frame(self._id, message, shift) for message in page]
+        self._subscriber.send_stored(self._id, frames)
+
+    def complete(self, *, has_failed: bool) -> None:
+        """Implement `ServedSubscription.complete`."""
+        flag = b"\1" if has_failed else b""
+        self._subscriber.send_stored(self._id, [WITH_NUMBER.pack(Kind.COMPLETE, self._id) + flag])
+
+
+class LocalSubscription(ServedSubscription):
+    """A subscription of this node. Its messages pass the same checks as those of another node's keeper.
+
+    Args:
+        tell_keeper: takes what a remote subscription would send in a DIRECT frame.
+
+    Attributes:
+        is_answering: whether a task is sending it all stored values.
+        is_requested: whether it has asked for those since that task began.
+    """
+
+    def __init__(self, inbox: Inbox[Any], manager: SubscriptionManager, tell_keeper: TellKeeper) -> None:
+        super().__init__(inbox.matcher)
+        self.inbox = inbox
+        self.is_answering = False
+        self.is_requested = False
+        self._manager = manager
+        self._tell_keeper = tell_keeper
+        self._changed = asyncio.Event()
+
+    @property
+    def is_open(self) -> bool:
+        """Implement `ServedSubscription.is_open`."""
+        return not self.inbox.has_ended and self.inbox.id in self._manager.by_id
+
+    @property
+    def has_room(self) -> bool:
+        """Implement `ServedSubscription.has_room`."""
+        return not self.inbox.is_backlogged
+
+    async def wait_for_change(self) -> None:
+        """Implement `ServedSubscription.wait_for_change`."""
+        self._changed.clear()
+        self.inbox.drain_callbacks.append(self.wake)
+        await self._changed.wait()
+
+    def wake(self) -> None:
+        """End the waits for a change."""
+        self._changed.set()
+
+    def send(self, page: list[StoredMessage], *, batched: bool = False) -> None:
+        """Implement `ServedSubscription.send`."""
+        manager = self._manager
+        messages = [*map(as_message, page)]
+        if manager.tombstones.is_signed:  # The file may have them from another keeper, which proves nothing.
+            keeper = manager.host.as_peer()
+            messages = [replace(message, sender=keeper, _publisher=message.sender) for message in messages]
+        for topic in {message.topic for message in page}:
+            self.inbox.note_topic(topic.encode())
+        if batched:
+            self.inbox.put_many(messages, waits=True)
+            return
+        for stored, message in zip(page, messages, strict=True):
+            is_running = stored.role is Role.RETAINED
+            manager.put_stored(self.inbox, message, self._tell_keeper, is_writer_running=is_running)
+
+    def complete(self, *, has_failed: bool) -> None:
+        """Implement `ServedSubscription.complete`."""
+        self.inbox.missed += has_failed
