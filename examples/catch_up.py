@@ -7,41 +7,62 @@ python examples/catch_up.py readings.db
 import asyncio
 import sqlite3
 import sys
+import threading
 
 import covey
 
 OVERLAP = 60  # seconds; the messages of different publishers can arrive out of order
+INTERVAL = 10  # seconds between reads of the history
+SCHEMA = """
+    CREATE TABLE IF NOT EXISTS readings (id PRIMARY KEY, sent, topic, value);
+    CREATE INDEX IF NOT EXISTS by_time ON readings (topic, sent);
+    CREATE TABLE IF NOT EXISTS progress AS SELECT 0.0 AS sent;
+"""
+# An MQTT broker that restarts offers its retained readings again, as a new publisher.
+INSERT = """
+    INSERT OR IGNORE INTO readings SELECT :id, :sent, :topic, :value WHERE NOT (:keep AND EXISTS (
+        SELECT 1 FROM readings WHERE topic = :topic AND sent BETWEEN :sent - 0.1 AND :sent + 0.1
+        AND value = :value AND id NOT LIKE :publisher || '%'))
+"""
+lock = threading.Lock()
 
 
-def store(database, message):
-    identity = f"{message.publisher.uuid} {message.published} {message.topic}"
-    row = (identity, message.sent, message.topic, message.value)
-    with database:
-        if database.execute("INSERT OR IGNORE INTO readings VALUES (?, ?, ?, ?)", row).rowcount:
-            print(message.topic, message.value, flush=True)
+def store(database, messages, read_until=0):
+    with lock, database:
+        for message in messages:
+            row = {"topic": message.topic, "value": message.value, "sent": message.sent, "keep": message.keep}
+            row["publisher"] = str(message.publisher.uuid)
+            row["id"] = f"{message.publisher.uuid} {message.published} {message.topic}"
+            if database.execute(INSERT, row).rowcount:
+                print(message.topic, message.value, flush=True)
+        database.execute("UPDATE progress SET sent = ? WHERE sent < ?", (read_until, read_until))
 
 
-async def history(node, since):
+async def read_history(node, database, read_until):
+    messages = await node.get("temp/", since=read_until - OVERLAP, type=float, timeout=None)
+    # Only a keeper's messages show how far the history has been read.
+    read_until = max([read_until, *(message.sent for message in messages if message.stored)])
+    await asyncio.to_thread(store, database, messages, read_until)
+    return read_until
+
+
+async def store_live(live, database):
     while True:
-        messages = await node.get("temp/", since=since, type=float, timeout=None)
-        if any(message.stored for message in messages):
-            return messages
-        print("waiting for a keeper that has readings", file=sys.stderr)
-        await asyncio.sleep(1)
+        await asyncio.to_thread(store, database, await live.next_many())
 
 
 async def main(path):
-    database = sqlite3.connect(path)
-    database.execute("CREATE TABLE IF NOT EXISTS readings (id PRIMARY KEY, sent, topic, value)")
-    (newest,) = database.execute("SELECT max(sent) FROM readings").fetchone()
-    since = 0 if newest is None else newest - OVERLAP
+    database = sqlite3.connect(path, check_same_thread=False)
+    database.executescript(SCHEMA)
+    (read_until,) = database.execute("SELECT sent FROM progress").fetchone()
     # The subscription opens first, and queues what is published while the history is read.
     async with covey.Node.from_environment() as node, node.subscribe("temp/", type=float) as live:
-        for message in await history(node, since):
-            store(database, message)
-        async for message in live:
-            if not message.deleted:
-                store(database, message)
+        read_until = await read_history(node, database, read_until)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(store_live(live, database))
+            while True:
+                await asyncio.sleep(INTERVAL)
+                read_until = await read_history(node, database, read_until)
 
 
 if len(sys.argv) != 2:

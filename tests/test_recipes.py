@@ -262,15 +262,16 @@ async def test_a_consumer_catches_up_and_goes_on_live_without_a_gap(start, node,
 
 
 @pytest.mark.integration
-async def test_a_consumer_waits_for_a_keeper_that_starts_later(start, node, tmp_path):
+async def test_a_consumer_gets_the_history_of_a_keeper_that_starts_later(start, node, tmp_path):
     async with node.keeper("temp/", tmp_path / "keeper.db") as keeper:
         await node.publish("temp/kitchen", 1.5)
         await until(lambda: keeper.stored, timeout=60)
     await node.publish("temp/kitchen", 2.5, keep=True)
+    await asyncio.sleep(2)  # A new subscription alone would bridge two seconds.
     consumer = await start(EXAMPLES / "catch_up.py", tmp_path / "readings.db")
-    await until(lambda: "waiting for a keeper" in consumer.errors(), timeout=60)
+    assert await consumer.readline() == "temp/kitchen 2.5"
     await start("-m", "covey", "keep", "temp/", "--store", tmp_path / "keeper.db")
-    assert [await consumer.readline() for _ in range(2)] == ["temp/kitchen 1.5", "temp/kitchen 2.5"]
+    assert await consumer.readline(timeout=60) == "temp/kitchen 1.5"
 
 
 @pytest.mark.lan

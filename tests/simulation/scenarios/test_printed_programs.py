@@ -1,0 +1,158 @@
+"""The manual's uploader and its consumer that catches up, as they are printed, with outages and restarts."""
+
+import ast
+import asyncio
+import re
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import covey
+from tests.simulation import simulated
+from tests.waiting import until
+
+from .test_keeper_service import run_job
+from .test_set_points import listen
+from .test_state import House
+
+pytestmark = pytest.mark.integration
+DOCS = Path(__file__).parents[3] / "docs"
+TOTAL = 3000
+
+
+def block_with(page, text):
+    blocks = re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(encoding="utf-8"), re.S)
+    (block,) = [block for block in blocks if text in block]
+    return block
+
+
+UPLOADER = block_with("topics.md", 'Node("uploader")')
+COLLECTOR = block_with("topics.md", 'Node("collector")')
+CONSUMER = block_with("recipes.md", "OVERLAP =").partition("if len(sys.argv)")[0]
+
+
+async def execute(source, **names):
+    """Run a block of the manual, and return its error, if any."""
+    code = compile(source, "the manual", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    try:
+        await eval(code, {"covey": covey, "asyncio": asyncio, **names})
+    except (covey.CoveyError, TimeoutError, SystemExit) as error:
+        return error
+
+
+class Archive(dict):
+    def put(self, file, number, line):
+        self[file, number] = line
+
+    def count(self, file):
+        return sum(name == file for name, _ in self)
+
+
+@pytest.mark.parametrize("fault", ["none", "outage", "viewer", "restart", "death"])
+@simulated
+async def test_the_uploader_succeeds_only_if_the_collector_has_every_line(world, tmp_path, fault):
+    house, archive = House(world, tmp_path), Archive()
+    collector, uploader = house.host("collector").process(), house.host("uploader").process()
+    collector.run(execute(COLLECTOR, archive=archive))
+    viewer = await house.node("viewer")
+    await listen(viewer, "logs/", latest=True)
+    uploader.host.interface.bandwidth = 200_000
+    lines = [(number, f"{number:0200}") for number in range(TOTAL)]
+    batches = [lines[start : start + 100] for start in range(0, TOTAL, 100)]
+    upload = uploader.run(execute(UPLOADER, batches=batches, file="a.log", total=TOTAL))
+    await until(lambda: len(archive) > TOTAL // 10)
+    if fault == "outage":
+        with world.cut(collector.host, [uploader.host]):
+            await asyncio.sleep(2)
+    elif fault == "viewer":
+        viewer.kill()
+    elif fault != "none":
+        collector.kill()
+    if fault == "restart":
+        await asyncio.sleep(5)
+        collector.host.process().run(execute(COLLECTOR, archive=archive))
+    error = await upload
+    assert (error is None) == (fault not in ("restart", "death"))
+    assert error or [*archive.values()] == [line for _, line in lines]
+
+
+@pytest.mark.parametrize("steps", range(3))
+@simulated
+async def test_a_viewer_that_dies_while_a_batch_is_pending_costs_an_upload_nothing(world, tmp_path, steps):
+    house = House(world, tmp_path)
+    collector, viewer, uploader = [await house.node(name) for name in ("collector", "viewer", "uploader")]
+    received = await listen(collector, "logs/")
+    await listen(viewer, "logs/", latest=True)
+    await uploader.run(uploader.node.wait_subscribed("logs/1", count=2))
+
+    async def upload():
+        for number in range(1000):
+            await uploader.node.publish("logs/1", number, wait=True)
+            if number % 10 == steps:
+                uploader.block(0.001)
+                await asyncio.sleep(0)
+        await uploader.node.flush()
+
+    uploading = uploader.run(upload())
+    await asyncio.sleep(0.02)
+    viewer.kill()
+    await uploading
+    await asyncio.sleep(1)
+    assert (len(received), uploader.node.statistics().publish_dropped) == (1000, 0)
+
+
+class Office:
+    """A keeper of readings, and the consumer's runs."""
+
+    def __init__(self, world, folder):
+        self.house = House(world, folder)
+        self.path = folder / "readings.db"
+        self.recipe = {}
+        # Simulated hosts have no environment of their own, and `House` keeps other topics.
+        exec(CONSUMER.replace(".from_environment", "").replace('"temp/"', '"house/"'), self.recipe)
+
+    async def start_consumer(self):
+        process = self.house.host("office").process()
+        process.run(self.recipe["main"](self.path))
+        await asyncio.sleep(5)
+        return process
+
+    def values(self):
+        with closing(sqlite3.connect(self.path)) as database:
+            return [value for (value,) in database.execute("SELECT value FROM readings ORDER BY sent")]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated
+async def test_the_consumer_gets_the_readings_of_an_outage(world, tmp_path, restarts):
+    office = Office(world, tmp_path)
+    house = office.house
+    keeper, consumer, sensor = await house.keeper(), await office.start_consumer(), await house.node("sensor")
+    with world.cut(consumer.host, [keeper.host, house.host("job")]):
+        for value in range(5):
+            await run_job(house, value)
+            await asyncio.sleep(30)
+        await house.publish(sensor, 5)  # A live reading must not move the position in the history.
+        if restarts:
+            consumer.kill()
+            await office.start_consumer()
+    await asyncio.sleep(60)
+    assert office.values() == [*range(6)]
+
+
+@simulated
+async def test_the_consumer_stores_a_retained_reading_once_although_its_broker_restarts(world, tmp_path):
+    office = Office(world, tmp_path)
+    house = office.house
+    await house.keeper()
+    broker = await house.broker()
+    await office.start_consumer()
+    for _ in range(2):
+        await house.device(broker, b"21.5")
+    for _ in range(2):
+        await broker.exit()
+        broker = await house.broker()
+        await asyncio.sleep(15)
+    assert office.values() == [21.5, 21.5]
