@@ -73,7 +73,8 @@ class _Reply(Protocol):
 class _Inquiry:
     """What is known of the holders of one message."""
 
-    def __init__(self) -> None:
+    def __init__(self, newcomer_time: float) -> None:
+        self.newcomer_time = newcomer_time
         self.names: dict[UUID, str] = {}
         """Those that were asked."""
         self.has_asked = False
@@ -149,6 +150,8 @@ class Confirmations:
         candidates: Callable[[], Iterable[Peer]],
         deadline: Callable[[], float],
         holders: str,
+        *,
+        awaits_newcomers: bool = True,
     ) -> list[str]:
         """Return the names of the nodes that have stored a message of this node, which may be among them.
 
@@ -157,12 +160,13 @@ class Confirmations:
             candidates: returns the peers that may hold the topic.
             deadline: returns the event loop's time at which to give up.
             holders: the kinds of node that can confirm it, for the error.
+            awaits_newcomers: whether to wait briefly for a holder to appear if no peer is one.
 
         Raises:
             NotStored: none has confirmed it, or one has failed to store it.
         """
         loop = asyncio.get_running_loop()
-        inquiry = _Inquiry()
+        inquiry = _Inquiry(_NEWCOMER_TIME if awaits_newcomers else 0.0)
         self._inquiries[published] = inquiry
         question = _QUESTION.pack(Kind.CONFIRM, published) + topic.encode()
         own = None
@@ -210,7 +214,7 @@ class Confirmations:
         if inquiry.busy:
             return False
         if not inquiry.pending:
-            return bool(inquiry.confirmed or inquiry.failures) or now >= began + _NEWCOMER_TIME
+            return bool(inquiry.confirmed or inquiry.failures) or now >= began + inquiry.newcomer_time
         for uuid in inquiry.pending & inquiry.storing:
             if uuid == self._host.uuid or self._host.is_responsive(uuid):
                 return False  # It may still fail.

@@ -140,10 +140,11 @@ class Retainer:
     async def _hand_over_deletions(self, peers: Peers) -> None:
         async def hand_over(topic: str, published: int) -> None:
             if self._is_kept(topic, published):
-                # A mesh without keepers and brokers has nothing to delete.
                 with contained("a deletion"), suppress(NotStored):
                     try:
-                        await self._confirm_deletion(topic, peers, self._deadline(_RETRY_PAUSE, peers))
+                        if self._may_have_holder(topic, peers):
+                            deadline = self._deadline(_RETRY_PAUSE, peers)
+                            await self._confirm_deletion(topic, peers, deadline, awaits_newcomers=False)
                     except StateError:  # The node has begun to leave.
                         self._skipped_deletions += 1
             self._release(topic, published)
@@ -161,12 +162,23 @@ class Retainer:
                     skipped,
                 )
 
-    async def _confirm_deletion(self, topic: str, peers: Peers, deadline: Callable[[], float]) -> list[str]:
+    def _may_have_holder(self, topic: str, peers: Peers) -> bool:
+        """Return whether the mesh may have a keeper or a broker for a topic."""
+        return self._topics.has_keepers or any(self._may_hold(peer, topic) for peer in peers())
+
+    def _may_hold(self, peer: Peer, topic: str) -> bool:
+        return self._topics.may_want(peer.uuid, topic) or _is_broker(peer)
+
+    async def _confirm_deletion(
+        self, topic: str, peers: Peers, deadline: Callable[[], float], *, awaits_newcomers: bool = True
+    ) -> list[str]:
         def candidates() -> Iterable[Peer]:
             # A broker subscribes only to what its clients want, and missing one would let the value return.
             return (peer for peer in peers() if self._is_permitted(peer, topic))
 
-        return await self._ask(topic, candidates, deadline, "keeper or MQTT broker")
+        return await self._ask(
+            topic, candidates, deadline, "keeper or MQTT broker", awaits_newcomers=awaits_newcomers
+        )
 
     async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:
         """Release an unconfirmed value, because another node has changed its topic. Nothing is stored here."""
@@ -194,15 +206,19 @@ class Retainer:
     async def _confirm_value(self, topic: str, peers: Peers, deadline: Callable[[], float]) -> list[str]:
         def candidates() -> Iterable[Peer]:
             # Asking all peers would take a connection to each. A broker must replace its older copy.
-            holders = (
-                peer for peer in peers() if self._topics.may_want(peer.uuid, topic) or _is_broker(peer)
-            )
+            holders = (peer for peer in peers() if self._may_hold(peer, topic))
             return (peer for peer in holders if self._is_permitted(peer, topic))
 
         return await self._ask(topic, candidates, deadline, "keeper")
 
     async def _ask(
-        self, topic: str, candidates: Peers, deadline: Callable[[], float], holders: str
+        self,
+        topic: str,
+        candidates: Peers,
+        deadline: Callable[[], float],
+        holders: str,
+        *,
+        awaits_newcomers: bool = True,
     ) -> list[str]:
         published = self._topics.publication.kept_at(topic)
         try:
@@ -213,7 +229,9 @@ class Retainer:
                 topic, "earlier changes of this node are still waiting for confirmation"
             ) from None
         try:
-            return await self._topics.confirmations.ask(topic, published, candidates, deadline, holders)
+            return await self._topics.confirmations.ask(
+                topic, published, candidates, deadline, holders, awaits_newcomers=awaits_newcomers
+            )
         finally:
             self._turns.release()
 

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shutil
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager
+import time
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
+from uuid import UUID
 
 import numpy
 import pytest
@@ -16,6 +20,8 @@ from paho.mqtt.properties import Properties
 
 import covey
 from covey.errors import OptionError
+from covey.mesh.peer import Peer
+from covey.mesh.topics.dates import SAME_TIME
 from covey.mesh.topics.properties import DELETED
 from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress, session, stored
 from covey.mqtt.bridge import bridge as bridge_module
@@ -157,7 +163,7 @@ async def robot(loopback):
 async def test_messages_pass_both_ways_once(mosquitto, bridges, robot, caplog):
     options = {"inward": ("#", "lamp/+"), "outward": ("", "robot/"), "wait": False}
     both = [await bridges(mosquitto, **options), await bridges(mosquitto, **options)]
-    active, spare = sorted(both, key=lambda bridge: bridge.node.uuid)
+    active, spare = both
     await until(lambda: "is a spare" in caplog.text and active.is_synchronized and not spare.is_synchronized)
     async with robot.subscribe("lamp/") as lamps, client(mosquitto, "robot/#") as lamp:
         await active.node.wait_subscribed("lamp/state", timeout=60)
@@ -264,7 +270,7 @@ async def test_a_spare_bridge_neither_exports_nor_clears_imported_values(mosquit
         await bridges(mosquitto, wait=False),
         await bridges(BrokerAddress("localhost", mosquitto.port), wait=False),
     ]
-    active, spare = sorted(both, key=lambda bridge: bridge.node.uuid)
+    active, spare = both
     await until(lambda: active.is_synchronized and not spare.is_synchronized)
     await retain(mosquitto, {"lamp/state": "on"})
 
@@ -650,3 +656,184 @@ async def test_without_a_keeper_kept_values_are_not_fetched_again(mosquitto, bri
     monkeypatch.setattr(stored.StoredValues, "_look_up_all", look_up_all)
     await asyncio.sleep(0.3)
     assert not refreshes
+
+
+@pytest.fixture
+async def cable(mosquitto):
+    """Return a proxy to mosquitto with an `address`. While `is_out`, it discards all data; `reset` ends connections."""
+    cable = SimpleNamespace(is_out=False)
+    writers = []
+
+    async def copy(reader, writer):
+        with suppress(ConnectionError), closing(writer):
+            while data := await reader.read(1 << 16):
+                if not cable.is_out:
+                    writer.write(data)
+
+    async def accept(reader, writer):
+        if cable.is_out:
+            writer.close()
+            return
+        upstream, to_broker = await asyncio.open_connection(mosquitto.host, mosquitto.port)
+        writers.extend((writer, to_broker))
+        await asyncio.gather(copy(reader, to_broker), copy(upstream, writer))
+
+    def reset():
+        while writers:
+            writers.pop().transport.abort()
+
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+        cable.address = BrokerAddress("127.0.0.1", server.sockets[0].getsockname()[1])
+        cable.reset = reset
+        yield cable
+        reset()
+
+
+@pytest.mark.parametrize("theirs", [b"18", b"19"])
+@pytest.mark.parametrize("outage", ["short", "long", "silent"])
+async def test_a_value_from_an_outage_replaces_only_an_unchanged_message(
+    mosquitto, cable, bridges, robot, loopback, monkeypatch, tmp_path, outage, theirs
+):
+    monkeypatch.setattr(bridge_module, "_HOLD_TIME", 0 if outage == "long" else 600)
+    await retain(mosquitto, {"target": b"18"})
+    async with robot.keeper("target", tmp_path / "keeper.db"):
+        bridge = await bridges(cable.address)
+        cable.is_out = True
+        if outage != "silent":
+            cable.reset()
+            await until(lambda: bridge._session is None)
+        async with covey.Node("panel", interface=loopback) as panel:
+            await panel.wait_subscribed("target", count=2, timeout=60)
+            await panel.retain("target", b"21", timeout=60)
+        if theirs != b"18":
+            await retain(mosquitto, {"target": theirs})
+        await asyncio.sleep(2 * SAME_TIME)
+        before = bridge._session
+        cable.reset()
+        cable.is_out = False
+        await until(lambda: bridge._session is not before and bridge.is_synchronized)
+        expected = b"21" if theirs == b"18" else theirs
+        await becomes_retained(mosquitto, {"target": expected})
+        assert (await robot.current("target")).data == expected
+
+
+async def test_a_reconnection_imports_only_what_has_changed(mosquitto, cable, bridges, robot):
+    await retain(mosquitto, {"door": b"open", "lamp": b"off"})
+    bridge = await bridges(cable.address)
+    door = await robot.current("door")
+    await robot.wait_subscribed("lamp", timeout=60)
+    await robot.publish("lamp", b"on", keep=True)
+    await until(lambda: "lamp" not in bridge._session._state.imported)
+    before = bridge._session
+    cable.is_out = True
+    await retain(mosquitto, {"lamp": b"off"})
+    cable.reset()
+    cable.is_out = False
+    await until(lambda: bridge._session is not before and bridge.is_synchronized)
+    assert (await robot.current("door")).published == door.published
+    assert (await robot.current("lamp")).data == b"off"
+    assert await retained(mosquitto) == {"door": b"open", "lamp": b"off"}
+
+
+@pytest.mark.parametrize("is_quick", [False, True])
+async def test_the_messages_of_a_restarted_broker_stay_or_return(
+    mosquitto, bridges, serve, connect, monkeypatch, tmp_path, is_quick
+):
+    monkeypatch.setattr(session, "FAILOVER_TIME", 600.0 if is_quick else 0.0)
+    store = str(tmp_path / "retained.db")
+    port, node = await serve(store=store)
+    bridge = await bridges(mosquitto)
+    await (await connect(port)).ack("heater", b"21", retain=True)
+    await becomes_retained(mosquitto, {"heater": b"21"})
+    await until(lambda: node.uuid in bridge._session._state.successors._present)
+    async with client(mosquitto) as watcher:
+        await serve.stops[node]()
+        await until(lambda: bridge._session._state.successors.pending if is_quick else len(watcher.heard) > 1)
+        await serve(store=store)
+        expected = [b"21", b"21"] if is_quick else [b"21", b"", b"21"]
+        await until(lambda: len(watcher.heard) >= len(expected))
+        assert [payload for _, payload, _ in watcher.heard] == expected
+    assert await retained(mosquitto) == {"heater": b"21"}
+
+
+@pytest.mark.parametrize("uuids", [*itertools.permutations((1, 2, 3))])
+@pytest.mark.parametrize("has_earlier_release", [False, True])
+def test_the_oldest_bridge_is_active_or_next_to_an_earlier_release_the_smallest_uuid(
+    uuids, has_earlier_release, monkeypatch
+):
+    monkeypatch.setattr(time, "time_ns", itertools.count(1).__next__)
+    routes = [BridgeRoute(BrokerAddress("127.0.0.1", 1883), ["#"], [""]) for _ in uuids]
+    headers = [route.headers for route in routes]
+    if has_earlier_release:
+        del headers[-1]["X-COVEY-BRIDGE-STARTED"]
+    peers = [Peer(UUID(int=number), "", "", own) for number, own in zip(uuids, headers, strict=True)]
+    expected = UUID(int=1 if has_earlier_release else uuids[0])
+    for route, own in zip(routes[:2], peers, strict=False):
+        active = route.active_peer(own.uuid, [peer for peer in peers if peer != own]) or own
+        assert active.uuid == expected
+
+
+async def test_a_bridge_that_stops_counts_its_backlog(cable, bridges, robot, monkeypatch, caplog):
+    monkeypatch.setattr(bridge_module, "_HOLD_TIME", 600)
+    bridge = await bridges(cable.address, outward=("robot/", "robot/count"))
+    cable.is_out = True
+    cable.reset()
+    await until(lambda: bridge._session is None)
+    await robot.wait_subscribed("robot/count", timeout=60)
+    await robot.publish_many("robot/count", range(20))
+    await robot.flush(timeout=60)
+    await bridge.stop()
+    assert bridge.dropped == 20
+    assert "lost 20 messages: it stopped with a backlog" in caplog.text
+
+
+async def test_a_bridge_that_is_behind_gives_advice_for_its_own_options(
+    cable, bridges, robot, monkeypatch, caplog
+):
+    monkeypatch.setattr("covey.mesh.topics.inbox.MAX_DELAY", -60)
+    await bridges(cable.address)
+    await robot.wait_subscribed("count", timeout=60)
+
+    async def has_warned():
+        for topic in ("count", "other", "count"):
+            await robot.publish(topic, 1, keep=True)
+        cable.reset()
+        return "select fewer topics with --out" in caplog.text
+
+    await until(has_warned)
+    assert "latest=True" not in caplog.text
+
+
+@FILTERS
+@pytest.mark.parametrize("is_set_again", [False, True])
+async def test_a_deletion_arrives_once_and_in_order(mosquitto, bridges, robot, inward, is_set_again):
+    bridge = await bridges(mosquitto, [inward])
+    await robot.wait_subscribed("lamp", timeout=60)
+    async with client(mosquitto) as watcher:
+        await robot.publish("lamp", b"on", keep=True)
+        await until(lambda: watcher.heard)
+        await robot.publish("lamp", b"", keep=True, properties={DELETED: "1"})
+        if is_set_again:
+            await robot.publish("lamp", b"off", keep=True)
+        await becomes_retained(mosquitto, {"lamp": b"off"} if is_set_again else {})
+        await until(lambda: bridge.is_synchronized)
+        await watcher.sync()
+        assert [payload for _, payload, _ in watcher.heard] == [b"on", b"", b"off"][: 2 + is_set_again]
+
+
+@pytest.mark.parametrize("has_subscriber", [False, True])
+async def test_deletions_do_not_wait_for_a_keeper_that_does_not_exist(
+    mosquitto, bridges, robot, monkeypatch, caplog, has_subscriber
+):
+    monkeypatch.setattr("covey.mesh.topics.confirmations._NEWCOMER_TIME", 600)
+    monkeypatch.setattr("covey.mesh.topics.retainer._RETRY_PAUSE", 600)
+    topics = [f"sensor/{number}" for number in range(60)]
+    await retain(mosquitto, dict.fromkeys(topics, b"1"))
+    bridge = await bridges(mosquitto)
+    async with robot.subscribe("sensor/" if has_subscriber else "other"):
+        if has_subscriber:
+            await bridge.node.wait_subscribed(topics[0], timeout=60)
+        await retain(mosquitto, dict.fromkeys(topics, b""))
+        await until(lambda: not any(map(bridge.node._running.topics.publication.kept_at, topics)))
+    await bridge.stop()
+    assert "not passed on" not in caplog.text

@@ -323,6 +323,7 @@ async def test_a_node_warns_if_it_leaves_before_it_has_handed_over_its_deletions
 
     house = House(world, tmp_path)
     bridge, suspended = await house.node("bridge"), await house.node("suspended")
+    await suspended.enter(suspended.call(suspended.node.subscribe, ""))  # It may be a keeper.
     await asyncio.sleep(3)
     suspended.stop()
     await bridge.run(delete_many())

@@ -68,6 +68,7 @@ class Bridge:
         self._session: Session | None = None
         self._connected = asyncio.Event()
         self._disconnected_at = 0.0
+        self._has_warned_of_delay = False
 
     @property
     def dropped(self) -> int:
@@ -96,13 +97,7 @@ class Bridge:
             self._losses.report()
 
     def _active_peer(self) -> Peer | None:
-        """Return the bridge with the smallest uuid for this route, unless it is this one."""
-        rivals = []
-        for peer in self._node.peers():
-            has_precedence = peer.uuid < self._node.uuid
-            if has_precedence and self._route.is_served_by(peer):
-                rivals.append(peer)
-        return min(rivals, key=lambda peer: peer.uuid, default=None)
+        return self._route.active_peer(self._node.uuid, self._node.peers())
 
     async def _stand_by(self) -> None:
         if (peer := self._active_peer()) is None:
@@ -125,6 +120,8 @@ class Bridge:
                 subscription = inbox_of(self._node.subscribe(pattern.text, exact=pattern.is_exact))
                 subscription.wants_current = False  # `KeptValues` compares the values of publishers.
                 subscription.forgotten = partial(self._handle_forgotten, state)
+                # The usual advice is for programs.
+                subscription.warn_of_delay = self._warn_of_delay  # type: ignore[method-assign,assignment]
                 messages = await stack.enter_async_context(subscription)
                 forwarders.append(partial(self._forward, state, messages))
             # Retained messages are cleared if the mesh has no value for them, so all values must be known first.
@@ -184,15 +181,41 @@ class Bridge:
 
     async def _forward(self, state: BridgeState, subscription: Inbox[Any]) -> None:
         counted = 0
-        async for message in subscription:
+        unsent: list[TopicMessage[Any]] = []
+
+        def count_overflow() -> None:
+            nonlocal counted
             lost = subscription.dropped + subscription.missed
             self._losses.add("the broker is slower than the mesh", count=lost - counted)
             counted = lost
-            # Overlapping patterns each bring a copy, so only the first one that matches forwards it.
-            pattern = self._route.outward_pattern(message.topic)
-            if pattern is not None and pattern.text == subscription.pattern:
-                with contained("a message for the MQTT broker"):
-                    await self._forward_one(state, message)
+
+        try:
+            async for message in subscription:
+                count_overflow()
+                if self._is_first_copy(subscription, message):
+                    unsent = [message]
+                    with contained("a message for the MQTT broker"):
+                        await self._forward_one(state, message)
+                    unsent = []
+        finally:
+            count_overflow()
+            unsent += filter(partial(self._is_first_copy, subscription), subscription.take_all())
+            backlog = sum(not message.kept and self._is_outward(state, message) for message in unsent)
+            self._losses.add("it stopped with a backlog", count=backlog)
+
+    def _warn_of_delay(self, topic: str, seconds: float, _reason: str) -> None:
+        if not self._has_warned_of_delay:
+            self._has_warned_of_delay = True
+            _log.warning(
+                "the bridge to %s is %.0f s behind on topic %r; if the broker is reachable, a link may be too slow, "
+                "so select fewer topics with --out",
+                self._route.address, seconds, topic,
+            )  # fmt: skip
+
+    def _is_first_copy(self, subscription: Inbox[Any], message: TopicMessage[Any]) -> bool:
+        """Overlapping patterns each bring a copy, so only the first one that matches forwards it."""
+        pattern = self._route.outward_pattern(message.topic)
+        return pattern is not None and pattern.text == subscription.pattern
 
     async def _forward_one(self, state: BridgeState, message: TopicMessage[Any]) -> None:
         if message.kept:
@@ -202,17 +225,28 @@ class Bridge:
             return
         if is_last_words(message):  # They are retained only if a keeper has them.
             state.stored.expect([message.topic])
-        session = await self._writable_session()
+        deletion = state.held_deletions.pop(message.topic, None)
+        if deletion is not None:  # It must not be overtaken.
+            self._send(await self._writable_session(), deletion, retain=False)
+
+        may_conflict = message.keep and self._route.is_inward(message.topic)
+        session = await self._writable_session(after_start=may_conflict)
         is_kept = message.keep and self._keep(state, message)
+        imported = state.imported.get(message.topic)
+        if is_kept and imported is not None and imported.has_overtaken(message):
+            # Sending it would make the two sides swap their values.
+            self._losses.add("a retained message of the broker has replaced it", message.topic)
+        elif session is None or not session.hold_deletion(message):
+            self._send(session, message, retain=is_kept)
+
+    def _send(self, session: Session | None, message: TopicMessage[Any], *, retain: bool) -> None:
         if session is not None:
-            session.send(message, retain=is_kept)
-            if is_kept:  # It replaces the retained message that this bridge may keep in the mesh.
-                await state.forget_imported([message.topic])
-        elif not is_kept:  # A kept value is not lost: the next connection sends it.
+            session.send(message, retain=retain)
+        elif not retain:  # A kept value is not lost: the next connection sends it.
             self._losses.add("there was no connection", message.topic)
 
     def _handle_kept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
-        """Record a value that was kept earlier. Unlike a live one, it does not replace what a client retained."""
+        """Record a value that was kept earlier. It replaces no client's message that was imported later."""
         if not self._is_outward(state, message):
             return
         is_publisher_gone = message.stored or (is_last_words(message) and not message.keep)
@@ -222,7 +256,8 @@ class Bridge:
             self._keep(state, message)
             state.mark_stale([message.topic])
 
-    async def _writable_session(self) -> Session | None:
+    async def _writable_session(self, *, after_start: bool = False) -> Session | None:
+        """Wait for room in a connection. With `after_start`, also until the broker has sent what it retains."""
         while True:
             remaining = self._disconnected_at + _HOLD_TIME - time.monotonic()
             if self._session is None and remaining > 0:
@@ -230,6 +265,8 @@ class Bridge:
             session = self._session
             if session is None:
                 return None
+            if after_start:
+                await session.wait_started()
             is_writable = await session.client.wait_writable()
             if is_writable:
                 return session

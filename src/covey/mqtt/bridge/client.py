@@ -106,7 +106,7 @@ class BrokerClient:
         client_id: the MQTT client identifier.
         tls: settings for an encrypted address; None for the system's certificate authorities.
         on_message: awaited for each message, in order. Reading from the broker pauses while too many are queued.
-        on_puback: called with each acknowledged message, and the reason if the broker has rejected it.
+        on_puback: awaited with each acknowledged message, and the reason if the broker has rejected it.
 
     Attributes:
         can_retain: whether the broker supports retained messages.
@@ -121,7 +121,7 @@ class BrokerClient:
         client_id: str,
         tls: ssl.SSLContext | None,
         on_message: Callable[[paho.MQTTMessage], Awaitable[None]],
-        on_puback: Callable[[Outgoing, str], None],
+        on_puback: Callable[[Outgoing, str], Awaitable[None]],
     ) -> None:
         self.can_retain = True
         self.node = ""
@@ -265,12 +265,12 @@ class BrokerClient:
         if reply is not None and not reply.done():
             reply.set_result(next((str(reason) for reason in reasons if reason.is_failure), ""))
 
-    def _handle_puback(self, identifier: int, reason: Any) -> None:
+    async def _handle_puback(self, identifier: int, reason: Any) -> None:
         message = self.in_flight.pop(identifier, None)
         if message is not None:
             self._bytes_in_flight -= len(message.payload)
             self._acknowledged.set()
-            self._on_puback(message, str(reason) if reason.is_failure else "")
+            await self._on_puback(message, str(reason) if reason.is_failure else "")
 
     def _handle_end(self, reason: str) -> None:
         raise ConnectionError(reason)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 import socket
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
@@ -28,6 +29,8 @@ from ..protocol.filters import check_filter, matches
 from ..protocol.packets import FORBIDDEN_CHARACTERS, PacketRefused
 
 if TYPE_CHECKING:
+    from uuid import UUID
+
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
     from covey.mesh.topics.message import TopicMessage
@@ -38,6 +41,9 @@ _log = get_logger(__name__)
 HEADER = "X-COVEY-BRIDGE"
 """The broker of a bridge, as `HOST:PORT`."""
 _ROUTE_HEADER = "X-COVEY-BRIDGE-ROUTE"
+_STARTED_HEADER = "X-COVEY-BRIDGE-STARTED"
+"""When a bridge has started, in Unix nanoseconds. Unlike a group or a service, a header needs no permission."""
+_MAX_DIGITS = 20
 _MAX_NAMES = 16
 
 
@@ -80,11 +86,16 @@ class BridgeRoute:
         names = [repr(pattern) if pattern.is_exact else pattern.text for pattern in self.outward]
         filters = digest(sorted(self.inward), sorted(names))
         self._identity = _Identity(address.port, *_locate(address.host), filters)
+        self._started = time.time_ns()
 
     @property
     def headers(self) -> dict[str, str]:
         """The headers that the bridge's node must have."""
-        return {HEADER: str(self.address), _ROUTE_HEADER: msgspec.json.encode(self._identity).decode()}
+        return {
+            HEADER: str(self.address),
+            _ROUTE_HEADER: msgspec.json.encode(self._identity).decode(),
+            _STARTED_HEADER: str(self._started),
+        }
 
     @property
     def is_local(self) -> bool:
@@ -106,6 +117,20 @@ class BridgeRoute:
             return False
         other = _parse_identity(peer.headers.get(_ROUTE_HEADER, ""))
         return other is None or other.filters == self._identity.filters
+
+    def active_peer(self, own: UUID, peers: Iterable[Peer]) -> Peer | None:
+        """Return the bridge that serves this route, unless it is the one with the uuid `own`.
+
+        The oldest bridge is active, so that a spare displaces none. Earlier releases state no start, and choose the
+        smallest uuid. While one of those runs, all must do so, or each could be waiting for another.
+        """
+        rivals = {peer.uuid: peer for peer in peers if self.is_served_by(peer)}
+        starts = {uuid: peer.headers.get(_STARTED_HEADER, "")[:_MAX_DIGITS] for uuid, peer in rivals.items()}
+        if all(start.isdecimal() for start in starts.values()):
+            _, active = min([(self._started, own), *((int(start), uuid) for uuid, start in starts.items())])
+        else:
+            active = min(own, *rivals)
+        return rivals.get(active)
 
     def is_inward(self, topic: str) -> bool:
         """Whether a topic is forwarded from the broker into the mesh."""

@@ -1,7 +1,8 @@
 """Forwards messages over one connection, and keeps the broker's retained messages in sync with the mesh's kept values.
 
 To protect the broker's data, the bridge reads before it writes. It clears a retained message only if the broker
-shows it with this mesh's mark, and only a live message may replace what one of the broker's own clients retained.
+shows it with this mesh's mark. What one of the broker's own clients has retained is replaced only by a live message, or
+by a value that is newer than its import.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.logs import get_logger
 from covey.mesh.internal import hand_over_deletion
 from covey.mesh.topics.dates import SAME_TIME_NS, sent_of
+from covey.mesh.topics.marks import is_deletion, is_last_words
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.json_values import to_payload
 from covey.unexpected import run_until_one_ends
@@ -34,6 +36,7 @@ from ..protocol.packets import (
 )
 from ..protocol.properties import decode_properties, from_mesh, to_mesh
 from .client import BrokerClient, Outgoing
+from .imported import Imported
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks
 from .route import HEADER
@@ -75,7 +78,8 @@ class BridgeState:
     """The state of an active bridge that persists across connections.
 
     Attributes:
-        imported: topics whose retained messages this node keeps in the mesh.
+        imported: by topic, the broker's retained messages that this node keeps in the mesh.
+        held_deletions: by topic, deletions that are not sent, unless the retained message turns out to stay.
         stale: topics whose retained message may differ from the kept value.
         members: hex uuids of the current and recent members of the mesh.
         suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
@@ -90,7 +94,8 @@ class BridgeState:
         self.successors = Successors(node, route)
         self.stored = StoredValues(node, route, self.kept)
         self._present: set[UUID] = set()
-        self.imported: set[str] = set()
+        self.imported: dict[str, Imported] = {}
+        self.held_deletions: dict[str, TopicMessage[Any]] = {}
         self.stale: set[str] = set()
         self.has_stale = asyncio.Event()
         self.members: BoundedTable[str, None] = BoundedTable(_MAX_MEMBERS)
@@ -124,7 +129,7 @@ class BridgeState:
         """Remove the broker's retained messages on these topics from the mesh."""
         for topic in topics:
             if topic in self.imported:
-                self.imported.remove(topic)
+                del self.imported[topic]
                 await self.node.forget(topic)
 
 
@@ -157,8 +162,8 @@ class Session:
         """Counts retained messages on new topics."""
         self._is_importing = False
         """False during the first lookup, whose messages must not enter the mesh."""
-        self._is_starting = True
-        """True until the retained messages from before this connection have arrived."""
+        self._has_started = asyncio.Event()
+        """Set when the retained messages from before this connection have arrived, or it has ended."""
         self._is_syncing = True
         """False only while `_synchronize` waits for stale topics."""
         self._granted: list[str] = []
@@ -182,7 +187,16 @@ class Session:
         try:
             await run_until_one_ends(self.client.run(), self.client.keep_alive(), self._synchronize())
         finally:
+            self._has_started.set()
             self._count_unacknowledged()
+
+    @property
+    def _is_starting(self) -> bool:
+        return not self._has_started.is_set()
+
+    async def wait_started(self) -> None:
+        """Wait until the retained messages from before this connection have arrived, or it has ended."""
+        await self._has_started.wait()
 
     def check_broker(self) -> None:
         """Refuse a broker of this mesh, at which every message would circle for ever.
@@ -216,12 +230,12 @@ class Session:
         await self._look_up(self._route.unwatched_filters())
         await self._subscribe()
         await self._settle()
-        self._is_starting = False
+        self._has_started.set()
         state = self._state
         # What the broker has not sent again was cleared while the bridge was disconnected.
-        await state.forget_imported(state.imported - self._confirmed)
+        await state.forget_imported(state.imported.keys() - self._confirmed)
         state.stale.clear()
-        topics = {*state.kept, *self._retained}
+        topics = {*state.kept, *state.held_deletions, *self._retained}
         if self._was_refused:  # Brokers that refuse wildcards often allow single topics.
             state.mark_stale(topics)
         else:
@@ -305,41 +319,60 @@ class Session:
 
     async def _reconcile(self, topic: str) -> None:
         """Send or clear the retained message of a topic, if it differs from the mesh and is ours to change."""
+        state = self._state
         is_writable = await self.client.wait_writable()
-        if not is_writable or self._state.stored.is_pending(topic):
+        if not is_writable or state.stored.is_pending(topic):
             return
-        value = self._state.kept.newest(topic)
+        value = state.kept.newest(topic)
+        if value is None and topic in state.successors.pending:  # A broker of the mesh may still adopt it.
+            return
+        deletion = state.held_deletions.pop(topic, None)
         mark = self._retained.get(topic)
-        if value is not None:
-            if mark is None or self._is_outdated(mark, value):
-                self.send(value, retain=True)
-            return
-        if topic in self._state.successors.pending:  # Another broker of the mesh may still adopt the value.
-            return
+        if self._is_obsolete(topic):
+            self._clear(topic)
+        elif deletion is not None:
+            self.send(deletion, retain=False)
+            state.mark_stale([topic])  # There may be no room for a second message now.
+        elif value is not None and (mark is None or self._is_outdated(mark, value)):
+            self.send(value, retain=True)
+
+    def _is_obsolete(self, topic: str) -> bool:
+        """Whether the broker retains a message of this mesh, which no longer has a value on the topic."""
+        mark = self._retained.get(topic)
         if mark is None or mark.bridge not in self._state.members:
-            return  # There is no message of this mesh to clear.
+            return False
+        if self._state.kept.newest(topic) is not None:
+            return False
         # A value from another broker stays valid when the bridge to that broker stops.
-        is_obsolete = not mark.is_relayed or topic in self._withdrawn
-        if is_obsolete:
-            self._clear(topic, mark)
+        return not mark.is_relayed or topic in self._withdrawn
 
     def _is_outdated(self, mark: Mark, value: TopicMessage[Any]) -> bool:
         """Whether a kept value should replace a retained message."""
-        if mark.mesh != self._state.node.mesh:  # Only a live message may replace what others have retained.
-            return False
+        if mark.mesh != self._state.node.mesh:
+            imported = self._state.imported.get(value.topic)
+            return imported is not None and imported.is_older_than(value) and not is_last_words(value)
         if (mark.node, mark.version) == _origin(value):  # The broker has this very value.
             return False
         # An unknown bridge may be an earlier one of this mesh, or that of another mesh with the same name.
         return mark.bridge in self._state.members or mark.published < value.published
 
-    def _clear(self, topic: str, mark: Mark) -> None:
-        del self._retained[topic]
+    def _clear(self, topic: str) -> None:
+        mark = self._retained.pop(topic)
         self._withdrawn.discard(topic)
         if self.client.can_retain:
             own_mark = mark._replace(bridge=self._state.node.uuid.hex)
             self.client.publish(Outgoing(topic, b"", retain=True, properties=own_mark.encode()))
 
     # -- to the broker
+
+    def hold_deletion(self, message: TopicMessage[Any]) -> bool:
+        """Hold back a deletion that subscribers will get when the retained message is cleared; return whether it is."""
+        topic = message.topic
+        if not (is_deletion(message) and self.client.can_retain and self._is_obsolete(topic)):
+            return False
+        self._state.held_deletions[topic] = message
+        self._state.mark_stale([topic])
+        return True
 
     def send(self, message: TopicMessage[Any], *, retain: bool) -> None:
         """Send a message from the mesh, directly after `client.wait_writable`."""
@@ -385,12 +418,16 @@ class Session:
         node = self._state.node
         return Mark(node.mesh, self._state.site, node.uuid.hex, *_origin(message))
 
-    def _handle_puback(self, message: Outgoing, rejection: str) -> None:
+    async def _handle_puback(self, message: Outgoing, rejection: str) -> None:
         if rejection:
             self._state.losses.add(f"the broker rejects it ({rejection})", message.topic)
             self._retained.pop(message.topic, None)
-        elif self._state.suspects:
+            return
+        if self._state.suspects:
             self._state.suspects.pop(_suspect_key(message), None)
+        # Only now is it certain that the broker has replaced the imported message.
+        if message.retain and message.payload:
+            await self._state.forget_imported([message.topic])
 
     # -- from the broker
 
@@ -445,20 +482,29 @@ class Session:
     async def _import(self, message: MQTTMessage) -> None:
         state = self._state
         topic = message.topic
-        properties = _mesh_properties(message)
-        is_deletion = message.retain and not message.payload
-        if is_deletion:
+        batch = _without_payload(message)
+        content = hash((message.payload, batch.properties))
+        imported = Imported(content, batch.expires, time.monotonic(), self._is_starting)
+        known = state.imported.get(topic)
+        if message.retain and self._is_starting and known is not None and known.is_repeated_by(imported):
+            # With a new date, it would replace what the mesh has got during the outage.
+            self._confirmed.add(topic)
+            return
+
+        properties = to_mesh(batch)
+        is_cleared = message.retain and not message.payload
+        if is_cleared:
             properties = {**(properties or {}), DELETED: "1"}
         await state.node.publish(
             topic, message.payload, keep=message.retain, encoding="any", properties=properties
         )
-        if is_deletion:
+        if is_cleared:
             hand_over_deletion(state.node, topic)
             state.kept.refuse_stored(topic, time.time_ns())
-            state.imported.discard(topic)
+            state.imported.pop(topic, None)
             self._confirmed.discard(topic)
         elif message.retain:
-            state.imported.add(topic)
+            state.imported[topic] = imported
             self._confirmed.add(topic)
 
 
@@ -490,8 +536,8 @@ def is_mqtt_topic(topic: str) -> bool:
     return True
 
 
-def _mesh_properties(message: MQTTMessage) -> dict[str, str] | None:
+def _without_payload(message: MQTTMessage) -> Batch:
     encoded: bytes = message.properties.pack() if message.properties else b"\0"  # type: ignore[no-untyped-call]
     found, forwarded, _ = read_properties(encoded, 0, OF_DELIVERY)
     expires = time.monotonic() + found[EXPIRY] if EXPIRY in found else 0.0
-    return to_mesh(Batch(message.topic, [b""], properties=forwarded, expires=expires))
+    return Batch(message.topic, [b""], properties=forwarded, expires=expires)

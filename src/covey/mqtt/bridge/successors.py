@@ -1,7 +1,7 @@
-"""Finds the values that one of the mesh's own MQTT brokers has taken over from another.
+"""Finds the values that one of the mesh's own MQTT brokers has taken over from another, or from its file.
 
 Retained messages outlive their broker, but its successor keeps them without publishing them again, so subscriptions
-do not hear of it.
+do not hear of it. The successor may be the same broker after a restart.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.mesh.headers import HEADER_MQTT
 
 from ..cluster.wire import TELL
 
@@ -25,7 +26,9 @@ if TYPE_CHECKING:
 
 FAILOVER_TIME = 10.0
 """Seconds for which the other brokers may lag behind the bridge in noticing that a broker is gone. A vanished peer on
-Wi-Fi takes that long to exit."""
+Wi-Fi takes that long to exit. A restart usually takes less."""
+_RESTORE_TIME = 30.0
+"""Seconds within which a broker that has entered keeps the messages from its file."""
 _MAX_BROKERS = 1000
 """The brokers that are remembered. It only bounds the memory."""
 _MAX_SINGLE_LOOKUPS = 50
@@ -48,17 +51,29 @@ class Successors:
         self._route = route
         self._brokers: BoundedTable[UUID, None] = BoundedTable(_MAX_BROKERS)
         self._present: set[UUID] = set()
+        self._ready: set[UUID] = set()
+        """The brokers that offer their services, which they do after they have restored their messages."""
+        self._newcomers: dict[UUID, float] = {}
+        """The brokers whose values are still to be looked up, each with the monotonic time at which to give up."""
         self._has_pending = asyncio.Event()
 
-    def update(self, peers: Iterable[Peer]) -> None:
+    def update(self, peers: Collection[Peer]) -> None:
         """Note which members are brokers."""
-        self._present = {peer.uuid for peer in peers if TELL in peer.services}
-        for uuid in self._present:
+        ready = {peer.uuid for peer in peers if TELL in peer.services}
+        # A broker that works alone offers no services.
+        present = ready | {peer.uuid for peer in peers if HEADER_MQTT in peer.headers}
+        for uuid in (present - self._present) | (ready - self._ready):
+            self._newcomers[uuid] = time.monotonic() + _RESTORE_TIME
+            self._has_pending.set()
+        self._ready = ready
+        self._present = present
+        for uuid in present:
             self._brokers[uuid] = None
 
     def expect(self, former: UUID, topics: Iterable[str], within: float = 0.0) -> None:
-        """Look up topics that a node no longer keeps, if it is a broker and there is another one."""
-        if former in self._brokers and self._present - {former}:
+        """Look up topics that a node no longer keeps, if it is a broker that has left, or there is another one."""
+        may_have_successor = self._present != {former}
+        if former in self._brokers and may_have_successor:
             self.pending |= dict.fromkeys(topics, time.monotonic() + within)
             self._has_pending.set()
 
@@ -70,11 +85,19 @@ class Successors:
             await self._has_pending.wait()
             started = time.monotonic()
             asked = dict(self.pending)
+            newcomers = dict(self._newcomers)
+            restored = set(self._ready)
             kept: set[str] = set()
             for message in await self._look_up(asked):
-                if message.topic in asked and not message.stored:
+                is_wanted = message.topic in asked or message.sender.uuid in newcomers
+                if is_wanted and not message.stored:
                     kept.add(message.topic)
+                    restored.add(message.sender.uuid)
                     found(message)
+            for uuid, deadline in newcomers.items():
+                is_over = uuid in restored or uuid not in self._present or deadline <= started
+                if is_over and self._newcomers[uuid] == deadline:
+                    del self._newcomers[uuid]
             done = []
             for topic, deadline in asked.items():
                 if self.pending[topic] != deadline:  # It was added again during the lookup.
@@ -83,13 +106,15 @@ class Successors:
                     del self.pending[topic]
                     done.append(topic)
             settled(done)
-            if not self.pending:
+            if not (self.pending or self._newcomers):
                 self._has_pending.clear()
             # A lookup is slow if the mesh keeps many values.
             await asyncio.sleep(max(_LOOKUP_INTERVAL, 2 * (time.monotonic() - started)))
 
     async def _look_up(self, topics: Collection[str]) -> list[TopicMessage[Any]]:
-        if len(topics) > _MAX_SINGLE_LOOKUPS or any("*" in topic for topic in topics):
+        if not self._present:  # Only a broker can be a successor.
+            return []
+        if self._newcomers or len(topics) > _MAX_SINGLE_LOOKUPS or any("*" in topic for topic in topics):
             return await self._route.kept_values(self._node)
         results = await asyncio.gather(*(self._node.get(topic, exact=True) for topic in topics))
         return [message for found in results for message in found]

@@ -1,0 +1,44 @@
+"""Compares an imported retained message with a later delivery of it, and with the mesh's own values."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from covey.mesh.topics.dates import SAME_TIME, rank, sent_of
+
+if TYPE_CHECKING:
+    from covey.mesh.topics.message import TopicMessage
+
+_EXPIRY_TOLERANCE = 2.0
+"""Seconds by which the expiry of one message may differ between deliveries. MQTT counts it in whole seconds."""
+
+
+class Imported(NamedTuple):
+    """A retained message of the broker that the bridge keeps in the mesh."""
+
+    content: int
+    """The hash of its payload and properties."""
+    expires: float
+    """The monotonic time at which it expires at the broker; 0 for never."""
+    at: float
+    """The monotonic time at which it entered the mesh. This machine's clock may have been set since."""
+    is_catch_up: bool
+    """Whether it came at the start of a connection, so that it may have been retained during an outage."""
+
+    def is_repeated_by(self, other: Imported) -> bool:
+        """Return whether a later delivery is the same message, as far as MQTT shows that."""
+        return other.content == self.content and abs(other.expires - self.expires) <= _EXPIRY_TOLERANCE
+
+    def is_older_than(self, value: TopicMessage[Any]) -> bool:
+        """Return whether the mesh has got a value since the import."""
+        return self._seconds_until(value) > 0
+
+    def has_overtaken(self, value: TopicMessage[Any]) -> bool:
+        """Return whether it has replaced a value in the mesh while that was waiting for the connection."""
+        # The margin spares a program that reacts to the import at once.
+        return self.is_catch_up and self._seconds_until(value) < -SAME_TIME
+
+    def _seconds_until(self, value: TopicMessage[Any]) -> float:
+        age = time.time() - rank(sent_of(value)) / 1e9
+        return time.monotonic() - age - self.at
