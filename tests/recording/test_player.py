@@ -1,13 +1,17 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from pathlib import Path
 from typing import Any
 
 import pytest
 from rich.console import Console
 
+import covey
 from covey.errors import MessageTooLarge
+from covey.mesh.topics.message import fields_for
+from covey.mesh.topics.properties import DELETED, Attributes
 from covey.recording.player import PlaybackClock, Player
 from covey.recording.recording import open_recording
 from covey.tools.play_view import render
@@ -106,3 +110,28 @@ async def test_messages_that_nodes_refuse_are_counted(tmp_path: Path) -> None:
     await player.first_topic()
     await player.play(Strict())  # type: ignore[arg-type]
     assert (player.messages, player.too_large) == (1, 1)
+
+
+@pytest.mark.integration
+async def test_a_deletion_keeps_its_mark_in_a_file_a_table_and_playback(
+    tmp_path: Path, loopback: str
+) -> None:
+    deletion = fields_for(Attributes(keep=True, properties={DELETED: "1"}))
+    messages = [
+        message("target", 21.5, keep=True),
+        message("target", b"", keep=True),
+        message("target", b"", **deletion),
+    ]
+    recording = open_recording(write(tmp_path / "run.mcap", messages))
+    marks = [(one.deleted, one.properties) async for one in recording]
+    assert marks == [(False, {}), (False, {}), (True, {})]
+    without_empty = open_recording(write(tmp_path / "numbers.mcap", messages[::2]))
+    numbers = (await asyncio.to_thread(without_empty.to_table, "target"))["value"]
+    assert numbers[0] == 21.5
+    assert math.isnan(numbers[1])
+
+    player = Player(recording, PlaybackClock())
+    await player.first_topic()
+    async with covey.Node("player", interface=loopback) as node, node.subscribe("target", own=True) as played:
+        await player.play(node)
+        assert [(await anext(played)).deleted for _ in messages] == [False, False, True]

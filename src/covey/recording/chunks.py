@@ -17,10 +17,22 @@ from mcap.data_stream import RecordBuilder
 from mcap.opcode import Opcode
 from mcap.records import Channel, McapRecord, Schema
 
-from covey.mesh.topics.message import attributes_of
+from covey.mesh.topics.message import all_properties, attributes_of
+from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import Encoding, text_encoding, without_bom
 
-from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, message_encoding_of, pack, schema_of
+from .formats import (
+    DELETIONS,
+    KEPT,
+    MESSAGE,
+    MISSED_TOPIC,
+    OBJECT,
+    RAW,
+    RECORD,
+    message_encoding_of,
+    pack,
+    schema_of,
+)
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
@@ -254,8 +266,9 @@ class ChunkBuilder:
         self, key: tuple[object, ...], message: TopicMessage[Any], encoding: int, form: str, content: bytes
     ) -> int:
         """Return the ID of the channel for a message whose key is not cached."""
-        # Reserved properties are not recorded, and may differ in each message, so only the first such key is cached.
-        recorded_key = (*key[:-1], *message.properties.items())
+        # Other reserved properties are not recorded, and may differ in each message, so only the first key is cached.
+        is_marked_deleted = DELETED in all_properties(message)
+        recorded_key = (*key[:-1], is_marked_deleted, *message.properties.items())
         channel_id = self._channel_ids.get(recorded_key)
         if channel_id is None:
             channel_id = self._add_channel(message, encoding, form, content)
@@ -274,6 +287,8 @@ class ChunkBuilder:
             "covey-endpoint": sender.endpoint,
         }
         metadata |= {f"covey-{flag}": "true" for flag in ("kept", "stored") if getattr(message, flag)}
+        if DELETED in all_properties(message):
+            metadata[DELETIONS] = "true"
         for name, value in attributes_of(message).as_arguments().items():
             metadata[f"covey-{name}"] = msgspec.json.encode(value).decode()
         schema = schema_of(form, encoding, content)

@@ -23,6 +23,8 @@ MISSED_TOPIC = "covey/missed"
 """The topic for loss reports."""
 KEPT = "covey-kept"
 """Metadata key that marks channels whose values were kept before the file was started."""
+DELETIONS = "covey-deleted"
+"""Metadata key that marks channels whose messages are deletions."""
 MAGIC = b"\x89MCAP0\r\n"
 """The first and the last bytes of an MCAP file."""
 RECORD = Struct("<BQ")

@@ -12,6 +12,7 @@ from covey.errors import InvalidValue, MessageTooLarge
 from covey.escaping import printable
 from covey.logs import get_logger
 from covey.mesh.topics.message import attributes_of
+from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import Encoding, EncodingName
 
 if TYPE_CHECKING:
@@ -170,6 +171,8 @@ class Player:
         arguments = attributes_of(message).as_arguments()
         if self.topic in self._kept:
             arguments["keep"] = True
+        if message.deleted:
+            arguments |= {"keep": True, "properties": {**message.properties, DELETED: "1"}}
         try:
             self.deliveries += await node.publish(
                 self.topic,

@@ -18,12 +18,12 @@ from covey.logs import get_logger
 from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage, fields_for
 from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern
-from covey.mesh.topics.properties import Attributes
+from covey.mesh.topics.properties import DELETED, Attributes
 from covey.mesh.values.codec import Encoding
 
 from .bag import RecordedFile, files_of
 from .compression import ZSTD_MAGIC, decompress_message, decompressed
-from .formats import KEPT, MISSED_TOPIC, RAW, CorruptFile, message_encoding_of, unpack
+from .formats import DELETIONS, KEPT, MISSED_TOPIC, RAW, CorruptFile, message_encoding_of, unpack
 from .table import table_of
 
 if TYPE_CHECKING:
@@ -199,9 +199,9 @@ class Recording:
         """Return the messages of a topic as a structured numpy array, which `pandas.DataFrame` also accepts.
 
         It has the columns `time` (of publication, UTC), `sender`, and one for each field of the values: `position.x`
-        for a nested field, `value` for values without fields. Missing fields are NaN or None. If `topic` is a pattern
-        with wildcards, as for `subscribe`, there is also a column `topic`. For a damaged recording, the table has
-        the readable messages, and the damage is logged.
+        for a nested field, `value` for values without fields. Missing fields are NaN or None, as are all fields of
+        a deletion. If `topic` is a pattern with wildcards, as for `subscribe`, there is also a column `topic`. For a
+        damaged recording, the table has the readable messages, and the damage is logged.
 
         Raises:
             InvalidValue: a value is invalid, or nothing can be read.
@@ -294,7 +294,12 @@ class _ChannelDecoder:
             uuid = UUID(int=0)
         sender = Peer(uuid, metadata.get("covey-sender", ""), metadata.get("covey-endpoint", ""))
         self._common = channel.topic, sender, KEPT in metadata, "covey-stored" in metadata
-        self._extra_fields = fields_for(_attributes(metadata))
+        attributes = _attributes(metadata)
+        if DELETIONS in metadata:
+            attributes = msgspec.structs.replace(
+                attributes, properties={**attributes.properties, DELETED: "1"}
+            )
+        self._extra_fields = fields_for(attributes)
         self._newest = newest.setdefault((channel.topic, uuid), [-1])
         self.repeated = self._newest[0] if KEPT in metadata else -1
         self._has_clock = bool(uuid.int)

@@ -29,7 +29,8 @@ def table_of(messages: Iterable[TopicMessage[Any]], *, with_topics: bool) -> num
             "sender": message.sender.name,
             "topic": message.topic,
         }
-        _flatten("", message.value, row)
+        if not message.deleted:  # A deletion has no value, so all fields of its row are missing.
+            _flatten("", message.value, row)
         for name in row:
             if name not in columns and name != "topic":
                 columns[name] = [None] * count
