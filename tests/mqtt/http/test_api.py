@@ -635,3 +635,48 @@ async def test_a_stream_selects_a_prefix_or_one_topic_and_the_node_does_not_warn
         async with session.get(f"/topics/m/1{query}") as answer:
             assert await answer.text() == "m/1"
     assert "is a prefix" not in caplog.text
+
+
+@pytest.mark.integration
+async def test_likely_mistakes_keep_their_status_and_are_explained_once(http, caplog):
+    async with http() as (session, _, _):
+        for method, path, status in 2 * [
+            ("PUT", "temp?retain=1", 200),
+            ("PUT", "n/1?keep=1&_=123", 200),
+            ("DELETE", "n/", 204),
+            ("DELETE", "n/*", 204),
+            ("GET", "n/1?exact=1", 200),
+        ]:
+            async with session.request(method, f"/topics/{path}", data="1") as answer:
+                assert answer.status == status
+        async with session.get("/topics/tele/+/LWT") as answer:
+            assert answer.status == 404
+            assert "did you mean tele/*/LWT?" in await answer.text()
+    assert caplog.text.count("unknown option") == caplog.text.count("option 'retain'") == 1
+    assert caplog.text.count("not a pattern") == 2
+
+
+@pytest.mark.integration
+async def test_an_event_stream_tells_a_deletion_from_an_empty_message(http):
+    async with (
+        http() as (session, _, _),
+        session.get("/topics/lamp", headers={"Accept": "text/event-stream"}) as events,
+    ):
+        for method, is_deleted in ("PUT", None), ("DELETE", True):
+            (await session.request(method, "/topics/lamp")).release()
+            event = await events.content.readuntil(b"\n\n")
+            assert json.loads(event.removeprefix(b"data: ")).get("deleted") is is_deleted
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("path", "status"), [("door", 504), ("door/", 504), ("lamp/1", 200), ("lamp/", 200)])
+async def test_a_lookup_that_times_out_does_not_claim_that_there_is_no_value(http, monkeypatch, path, status):
+    async with http() as (session, node, _):
+        await node.publish("lamp/1", "on", keep=True)
+        monkeypatch.setattr(api, "_GET_TIMEOUT", 0.05)
+        monkeypatch.setattr(
+            node._running.topics._subscribing, "wait_complete", lambda _: asyncio.Event().wait()
+        )
+        async with session.get(f"/topics/{path}") as answer:
+            assert answer.status == status
+        monkeypatch.undo()

@@ -21,9 +21,11 @@ from aiohttp import web
 from covey import timeouts, timers
 from covey.durations import check_duration
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, OptionError, PermissionDenied
+from covey.logs import get_logger
 from covey.mesh.internal import current_values, ping_publishers
 from covey.mesh.topics.marks import is_deletion, is_empty_will
 from covey.mesh.topics.message import size_of
+from covey.mesh.topics.pattern import without_mqtt
 from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.codec import EncodingName
 from covey.mesh.values.json_values import to_payload, value_payload
@@ -47,6 +49,7 @@ if TYPE_CHECKING:
 
     from ..broker import Broker
 
+_log = get_logger(__name__)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 MAX_STREAMS = 100
 """The event streams that may be open. Each is a subscription, which costs every publisher a cursor."""
@@ -80,6 +83,8 @@ _HEARTBEAT = 15.0
 _WRITE_SIZE = 64 << 10
 """Bytes that are written in one step. A large response thus does not starve other clients, and `_IO_TIMEOUT` applies to
 each part instead of the whole."""
+_MAX_WARNINGS = 100
+"""The different mistakes in requests that are logged, each once. Clients choose them, so their number needs a limit."""
 _DETECT_GZIP_OR_ZLIB = 32
 _NONCE_SIZE = 24
 _PROPERTY_HEADER = "covey-property-"
@@ -121,16 +126,17 @@ class WebApi:
         self._requests = 0
         self._stream_count = 0
         self._body_bytes = 0
+        self._warnings: set[str] = set()
 
     def add_to(self, application: web.Application) -> None:
         """Add the routes `/mqtt`, `/topics/TOPIC`, `/services/NAME` and `/token`."""
         routes = application.router
         routes.add_get("/mqtt", self._guarded(lambda request: serve_websocket(request, self._broker)))
-        routes.add_put("/topics/{topic:.*}", self._authenticated(self._publish))
-        routes.add_post("/topics/{topic:.*}", self._authenticated(self._publish))
-        routes.add_get("/topics/{topic:.*}", self._authenticated(self._read))
+        routes.add_put("/topics/{topic:.*}", self._authenticated(self._publish, "keep"))
+        routes.add_post("/topics/{topic:.*}", self._authenticated(self._publish, "keep"))
+        routes.add_get("/topics/{topic:.*}", self._authenticated(self._read, "exact", "token"))
         routes.add_delete("/topics/{topic:.*}", self._authenticated(self._forget))
-        routes.add_post("/services/{name:.+}", self._authenticated(self._call))
+        routes.add_post("/services/{name:.+}", self._authenticated(self._call, "timeout"))
         routes.add_post("/token", self._authenticated(self._issue_token))
         for path in ("/topics/{topic:.*}", "/services/{name:.+}", "/token"):
             routes.add_options(path, self._guarded(_answer_preflight))
@@ -167,13 +173,16 @@ class WebApi:
         return guarded
 
     def _authenticated(
-        self, handler: Callable[[web.Request, Guest], Awaitable[web.StreamResponse]]
+        self, handler: Callable[[web.Request, Guest], Awaitable[web.StreamResponse]], *options: str
     ) -> Handler:
+        """Admit only guests to a handler, which reads these query options."""
+
         async def authenticated(request: web.Request) -> web.StreamResponse:
             guest = self._authenticate(request)
             if self._requests >= MAX_REQUESTS:
                 raise _busy(f"There are {MAX_REQUESTS} requests in progress.")
             admit(request)
+            self._check_options(request, options)
             self._requests += 1
             try:
                 async with self._broker.while_admitted(guest):
@@ -182,6 +191,20 @@ class WebApi:
                 self._requests -= 1
 
         return self._guarded(authenticated)
+
+    def _check_options(self, request: web.Request, options: tuple[str, ...]) -> None:
+        for name in request.query:
+            is_cache_buster = not any(map(str.isalpha, name))
+            if name not in options and not is_cache_buster:
+                known = f"it takes only {' and '.join(options)}" if options else "it takes none"
+                self._warn(
+                    f"an HTTP {request.method} request has the unknown option {name[:80]!r}, which is ignored; {known}"
+                )
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warnings and len(self._warnings) < _MAX_WARNINGS:
+            self._warnings.add(text)
+            _log.warning("%s", text)
 
     def _is_cross_site(self, request: web.Request) -> bool:
         # Browsers send no Origin when a page embeds or links to a URL.
@@ -248,7 +271,13 @@ class WebApi:
         return web.json_response({"received_by": count})
 
     async def _forget(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        self._broker.forget(guest, request.match_info["topic"])
+        topic = request.match_info["topic"]
+        self._broker.forget(guest, topic)
+        if "*" in topic or topic.endswith("/"):
+            self._warn(
+                f"an HTTP DELETE request takes a single topic, not a pattern, so the values that match {topic[:80]!r} "
+                "stay; list them with GET, and delete each"
+            )
         return web.Response(status=204)
 
     async def _call(self, request: web.Request, guest: Guest) -> web.StreamResponse:
@@ -347,13 +376,15 @@ class WebApi:
         is_prefix = not is_exact and pattern[-1:] in ("", "/")
         is_topic = "*" not in pattern and not is_prefix
         async with self._lookups:
+            began = time.monotonic()
             if is_topic:
                 found = await current_values(
                     self._node, pattern, _GET_TIMEOUT, exact=True, includes_plain=True
                 )
                 found = [message for message in found if not is_empty_will(message)]
             else:
-                found = await self._node.get(pattern)
+                found = await self._node.get(pattern, timeout=_GET_TIMEOUT)
+            has_timed_out = time.monotonic() - began >= _GET_TIMEOUT
         found = [
             message
             for message in found
@@ -362,8 +393,12 @@ class WebApi:
         exact = [message for message in found if message.topic == pattern]
         if exact:
             found = exact[-1:]
+        elif has_timed_out and not found:
+            raise web.HTTPGatewayTimeout(
+                text=f"Some nodes have not answered in time, and may keep a value of {pattern}.\n"
+            )
         elif is_topic:
-            raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
+            raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.{_wildcard_hint(pattern)}\n")
         size = sum(len(message.data) for message in found)
         if size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:
             raise _busy("Too many large requests are in progress.")
@@ -561,6 +596,15 @@ def _timeout_of(request: web.Request) -> float:
     except (ValueError, OptionError):
         raise web.HTTPBadRequest(text="The timeout must be a number of seconds above 0, or inf.\n") from None
     return seconds
+
+
+def _wildcard_hint(topic: str) -> str:
+    suggestion = without_mqtt(topic)
+    if suggestion == topic:
+        return ""
+    return (
+        f" + and # are ordinary characters here, and the wildcards are * and **; did you mean {suggestion}?"
+    )
 
 
 def _is_set(request: web.Request, option: str) -> bool:

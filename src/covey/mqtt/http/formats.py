@@ -60,6 +60,8 @@ def message_json(message: TopicMessage[Any], missed: int) -> bytes:
         "sent": message.sent,
         "kept": message.kept,
     }
+    if message.deleted:
+        fields["deleted"] = True
     if properties := message.properties:
         fields["properties"] = properties
     if missed:
