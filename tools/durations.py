@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -54,6 +55,16 @@ class Seconds(FloatType):
         except (ValueError, OptionError):
             self.fail(f"{value!r} is not a positive time such as 0.5, 30s or 10m", param, ctx)
         return seconds
+
+
+def commit_interval_option(default: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Return the option --commit-interval of a keeper or a broker, given the description of its default."""
+    return click.option(
+        "--commit-interval",
+        type=Seconds(),
+        help="Write to the --store file at most once in this time, to spare flash storage. A crash loses what has"
+        f" arrived since. Default: {default}.",
+    )
 
 
 class TimeRange(click.FloatRange):

@@ -23,11 +23,13 @@ async def serve(loopback, monkeypatch):
     monkeypatch.setattr(ingress, "_SYNC_TIMEOUT", 10.0)
     async with AsyncExitStack() as stack:
 
-        async def start(name="broker", *, access=None, limits=None, store="", **options):
+        async def start(
+            name="broker", *, access=None, limits=None, store="", commit_interval=None, **options
+        ):
             own = await stack.enter_async_context(AsyncExitStack())
             node = await own.enter_async_context(covey.Node(name, interface=loopback, **options))
             server = await own.enter_async_context(
-                MqttServer(node, access or OpenAccess(), limits or ClientLimits(), store)
+                MqttServer(node, access or OpenAccess(), limits or ClientLimits(), store, commit_interval)
             )
             start.stops[node], start.brokers[node] = own.aclose, server.broker
             return await server.listen("127.0.0.1", 0), node

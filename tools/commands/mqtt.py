@@ -14,7 +14,7 @@ from click.core import ParameterSource
 from covey.errors import OptionError
 from covey.mesh.headers import HEADER_MQTT
 from covey.tools.calls import drain_option
-from covey.tools.durations import Duration
+from covey.tools.durations import Duration, commit_interval_option
 from covey.tools.nodes import open_node
 from covey.tools.options import Command, MeshCommand, MeshOptions, mesh_options
 from covey.tools.output import write_notice
@@ -101,6 +101,7 @@ class _MqttCommand(click.Group, MeshCommand):
     metavar="FILE",
     help="File that stores retained messages, so that they survive a restart of all brokers.",
 )
+@commit_interval_option("0.3 s")
 @click.option(
     "--retain-for",
     type=Duration(),
@@ -169,6 +170,8 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
         _run_bridge(options, given)
     else:
         _refuse(_BRIDGE_OPTIONS, "needs --broker")
+        if not given["store"]:
+            _warn(["commit_interval"], "has no effect without --store")
         _run_broker(options, given)
 
 
@@ -203,7 +206,7 @@ def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
     async def run() -> int:
         async with (
             node,
-            MqttServer(node, access, limits, given["store"] or "") as server,
+            MqttServer(node, access, limits, given["store"] or "", given["commit_interval"]) as server,
             mqtt_ports(server, options, tls=tls, **ports) as notice,
         ):
             write_notice(notice)

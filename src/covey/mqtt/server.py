@@ -44,15 +44,24 @@ class MqttServer:
         access: decides who may connect.
         limits: the limits for clients.
         store: the file that persists retained messages across restarts; empty for none.
+        commit_interval: seconds between writes to that file; None for the default.
 
     Attributes:
         broker: the broker, for connections that do not come through `listen`.
     """
 
-    def __init__(self, node: Node, access: Access, limits: ClientLimits, store: str = "") -> None:
+    def __init__(
+        self,
+        node: Node,
+        access: Access,
+        limits: ClientLimits,
+        store: str = "",
+        commit_interval: float | None = None,
+    ) -> None:
         # Refusals of clients belong in the same counters and events as those at the node's own ports.
         self.broker = Broker(node, access, limits, refusal_reporter(node))
-        self._file = RetainedFile(store, self.broker.exchange.retention.messages) if store else None
+        retained = self.broker.exchange.retention.messages
+        self._file = RetainedFile(store, retained, commit_interval) if store else None
         self._node = node
         self._holders = holders_of(node)
         self._stack = AsyncExitStack()
@@ -97,7 +106,7 @@ class MqttServer:
             else:
                 _log.warning(
                     "this broker shares no sessions with other brokers, because its certificate does not permit "
-                    "all topics and the services $covey/mqtt/*"
+                    "all topics and the services $covey/mqtt/*; restart it when it has one that does"
                 )
             stack.push_async_callback(self._disconnect_all)
             stack.push_async_callback(self.drain)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from covey.errors import OptionError
 from covey.mqtt.exchange import outbox
 from covey.mqtt.exchange.outbox import Outbox
@@ -30,15 +32,20 @@ async def test_work_is_done_in_order_and_at_once_where_nothing_waits():
 
 
 async def test_a_stuck_subscriber_is_waited_for_once():
-    done, box = [], Outbox(None, None, timeout=0.01)
-
-    async def sent_all_the_same():
-        done.append("sent")
-
+    box = Outbox(None, None, timeout=0.01)
     assert box.may_wait
-    box.submit(asyncio.Event().wait(), sent_all_the_same)
-    await box.finish()
-    assert (done, box.may_wait) == (["sent"], False)
+    with pytest.raises(TimeoutError):
+        await box.within_timeout(asyncio.Event().wait())
+    assert not box.may_wait
+
+
+async def test_a_publication_that_only_yields_does_not_time_out():
+    async def publish():
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        return 1
+
+    assert await Outbox(None, None, timeout=0).within_timeout(publish()) == 1
 
 
 async def test_refused_work_is_counted_and_harms_nothing_else():

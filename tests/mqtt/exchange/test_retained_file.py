@@ -13,6 +13,7 @@ from uuid import UUID
 
 import pytest
 
+import covey
 from covey.errors import ResourceError
 from covey.mqtt.exchange import retained_file
 from covey.mqtt.exchange.retained import RetainedMessages
@@ -114,10 +115,9 @@ async def test_an_earlier_file_opens_completely_and_stays_usable_for_earlier_rel
     assert [message.data for message in await node.get("**")] == [b"off"]
 
 
-async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_path, monkeypatch):
-    monkeypatch.setattr(retained_file, "_PAUSE", 0.0)
+async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_path):
     path, retained = str(tmp_path / "retained.db"), RetainedMessages()
-    file, has_begun, may_end = RetainedFile(path, retained), threading.Event(), threading.Event()
+    file, has_begun, may_end = RetainedFile(path, retained, 0.0), threading.Event(), threading.Event()
     await file.open()
     store = file._store
 
@@ -141,10 +141,13 @@ async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_pa
     await file.close()
 
 
-async def test_a_change_that_is_awaited_is_written_at_once_and_durably(tmp_path, monkeypatch):
-    monkeypatch.setattr(retained_file, "_PAUSE", 3600)
+async def test_a_change_that_is_awaited_is_written_at_once_and_durably(tmp_path):
     retained = RetainedMessages()
-    file, may_end, written = RetainedFile(str(tmp_path / "retained.db"), retained), threading.Event(), []
+    file, may_end, written = (
+        RetainedFile(str(tmp_path / "retained.db"), retained, 3600),
+        threading.Event(),
+        [],
+    )
     await file.open()
     store = file._store
 
@@ -178,10 +181,9 @@ async def test_a_change_that_is_awaited_is_written_at_once_and_durably(tmp_path,
 
 
 @not_on_windows("Windows has no limit on the size of files")
-async def test_changes_that_cannot_be_written_are_reported(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(retained_file, "_PAUSE", 0.01)
+async def test_changes_that_cannot_be_written_are_reported(tmp_path, caplog):
     retained = RetainedMessages()
-    file = RetainedFile(str(tmp_path / "retained.db"), retained)
+    file = RetainedFile(str(tmp_path / "retained.db"), retained, 0.01)
     await file.open()
     with full_disk(100_000):
         writing = asyncio.create_task(file.run())
@@ -205,9 +207,8 @@ async def test_changes_that_cannot_be_written_are_reported(tmp_path, monkeypatch
 
 @pytest.mark.parametrize("step", ["opening", "background write", "last write"])
 async def test_a_cancelled_file_is_free_for_another_broker(tmp_path, monkeypatch, step):
-    monkeypatch.setattr(retained_file, "_PAUSE", 0.0)
     path, retained = str(tmp_path / "retained.db"), RetainedMessages()
-    file, has_begun, may_end = RetainedFile(path, retained), threading.Event(), threading.Event()
+    file, has_begun, may_end = RetainedFile(path, retained, 0.0), threading.Event(), threading.Event()
     name = "_open" if step == "opening" else "_store"
     work = getattr(file, name)
 
@@ -235,3 +236,31 @@ async def test_a_cancelled_file_is_free_for_another_broker(tmp_path, monkeypatch
     successor = RetainedFile(path, RetainedMessages())
     assert [batch.topic for batch, *_ in await successor.open()] == ([] if step == "opening" else ["a"])
     await successor.close()
+
+
+@pytest.mark.integration
+async def test_a_commit_interval_delays_only_the_file_and_no_confirmed_change(
+    serve, connect, loopback, tmp_path
+):
+    store = str(tmp_path / "retained.db")
+    port, node = await serve(store=store, commit_interval=3600)
+    messages = serve.brokers[node].exchange.retention.messages
+    client = await connect(port)
+    for topic, payload in ("lamp", b"on"), ("lamp", b"off"), ("door", b"open"), ("target", b"18"):
+        await client.ack(topic, payload, retain=True)
+    await asyncio.sleep(2 * retained_file._COMMIT_INTERVAL)
+    assert messages.changed == {"lamp", "door", "target"}
+    async with (
+        covey.Node("panel", interface=loopback) as panel,
+        panel.keeper("target", tmp_path / "keeper.db"),
+    ):
+        await panel.wait_for_service("$covey/mqtt/tell", timeout=60)
+        assert (await panel.current("lamp")).data == b"off"
+        await panel.clear("door", timeout=60)
+        assert not messages.changed
+        await panel.retain("target", b"21", timeout=60)
+        await until(lambda: not messages.changed)
+    await client.ack("lamp", b"dim", retain=True)
+    await serve.stops[node]()
+    _, node = await serve(store=store)
+    assert {message.topic: message.data for message in await node.get()} == {"lamp": b"dim", "target": b"21"}

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
+from covey.mqtt.protocol.messages import Batch
 from covey.mqtt.protocol.packets import PacketRefused
 from covey.mqtt.protocol.requests import Options
 from covey.mqtt.sessions import router
@@ -51,3 +54,20 @@ def test_levels_count_for_a_client_after_the_filter_that_added_them_is_gone(monk
     with pytest.raises(PacketRefused, match="its subscriptions"):
         fill()
     assert accounts.state_bytes <= router.MAX_SESSION_BYTES
+
+
+@pytest.mark.parametrize("path", ["route", "route_to", "replay"])
+@pytest.mark.parametrize(
+    ("identifiers", "copies"),
+    [((1, 2, 3), [(1,), (2,), (3,)]), ((0, 0, 0), [()]), ((0, 1, 0), [(), (1,)]), ((1, 1, 2), [(1,), (2,)])],
+)
+def test_a_client_gets_a_copy_for_each_subscription_identifier(path, identifiers, copies):
+    accounts = Accounts()
+    index = router.Router(accounts, lambda *_: True)
+    client = ClientSession("flows", Guest(""), accounts)
+    for name, identifier in zip(("tele/#", "tele/+", "tele/lamp"), identifiers, strict=True):
+        index.add(name, Subscription(client, name, Options(1, identifier=identifier), wants_retained=True))
+    batch = Batch("tele/lamp", [b"on"], 1)
+    arguments = {"route": [batch], "route_to": [client, batch], "replay": [batch, -math.inf]}
+    getattr(index, path)(*arguments[path])
+    assert sorted(message.ids for message in client.queued()) == copies

@@ -50,6 +50,9 @@ class _Seen(NamedTuple):
     until: Instant
     is_deletable: bool = True
     """False for the value of a running program, which a deletion spares."""
+    older_hash: int | None = None
+    older_until: Instant = _BEFORE_ALL
+    """An older value that has arrived since, and which the subscriptions from `until` to this time have received."""
 
 
 class Deliveries:
@@ -99,14 +102,25 @@ class Deliveries:
             made_after: subscriptions that are older get it as a new message instead.
         """
         seen = self._seen.get(hash(batch.topic))
-        if seen is not None:
-            is_repeated = seen.payload_hash == hash(batch.payloads[0])
-            # The subscriptions from before `seen.until` have this value or a newer one.
-            if is_repeated or changed_at < as_rank(seen.changed_at):
-                made_after = max(made_after, seen.until)
+        if seen is not None and seen.payload_hash == hash(batch.payloads[0]):
+            made_after = max(made_after, seen.until)
+        elif seen is not None and changed_at < as_rank(seen.changed_at):
+            self._offer_older(batch, seen, made_after)
+            return
         has_subscribers = self._router.replay(batch, made_after)
         if has_subscribers:
             self._mark_seen(batch, changed_at)
+
+    def _offer_older(self, batch: Batch, seen: _Seen, made_after: Instant) -> None:
+        """Deliver a value to the subscriptions that lack the newer one, whose publisher may be gone.
+
+        The newer one stays on record, or it would count as news for all subscribers when it arrives again.
+        """
+        payload_hash = hash(batch.payloads[0])
+        until = seen.older_until if payload_hash == seen.older_hash else seen.until
+        self._router.replay(batch, max(made_after, until))
+        now = Instant(time.perf_counter())
+        self._seen[hash(batch.topic)] = seen._replace(older_hash=payload_hash, older_until=now)
 
     def offer_kept(self, batch: Batch, value: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> None:
         """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""

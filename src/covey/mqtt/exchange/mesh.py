@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -53,18 +52,18 @@ class MeshLink:
 
     def publish(self, batch: Batch) -> bool:
         """Publish messages; return False if it is certain that no member subscribes to them."""
-        outbox = self.outbox
-        memory = batch.memory
-        count = len(batch.payloads)
-        # The client gets an acknowledgement for QoS 1 and 2, so those messages wait for a subscriber whose queue is
-        # full. After the outbox's timeout, they are published without waiting.
-        if batch.qos and outbox.may_wait:
-            work = self._publish(batch, wait=True)
-            fallback = partial(self._publish, batch)
-            connections = outbox.submit(work, fallback, memory, count)
-        else:
-            connections = outbox.submit(self._publish(batch), None, memory, count)
+        work = self._publish_acknowledged(batch) if batch.qos else self._publish(batch)
+        connections = self.outbox.submit(work, batch.memory, len(batch.payloads))
         return connections != 0  # It is None if the messages have to wait, or have failed.
+
+    async def _publish_acknowledged(self, batch: Batch) -> int:
+        """Publish messages with QoS 1 or 2. They wait for a subscriber whose queue is full, up to a timeout."""
+        if self.outbox.may_wait:
+            try:
+                return await self.outbox.within_timeout(self._publish(batch, wait=True))
+            except TimeoutError:
+                self._accounts.warn_of_slow_subscriber(batch.topic)
+        return await self._publish(batch)
 
     async def publish_and_count(self, batch: Batch, encoding: EncodingName) -> int:
         """Publish a message, and return the number of connections that it is sent on."""
@@ -79,7 +78,7 @@ class MeshLink:
                 if not result.done():
                     result.set_result(count)
 
-        self.outbox.submit(publish(), None, batch.memory, 1)
+        self.outbox.submit(publish(), batch.memory, 1)
         return await result
 
     async def _publish(self, batch: Batch, *, wait: bool = False, encoding: EncodingName = "any") -> int:

@@ -6,6 +6,7 @@ import asyncio
 import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
+from contextlib import closing
 from typing import Any, NamedTuple
 
 from covey import timers
@@ -15,14 +16,15 @@ from covey.unexpected import note
 _WAIT_COOLDOWN = 10.0
 """Seconds after a timeout during which full subscribers are not waited for."""
 _MAX_WAITING = 10_000
-_MAX_WAITING_BYTES = 16 << 20
-"""Limits on the number and total size of queued operations; beyond that, reading from publishers pauses."""
+_MAX_WAITING_BYTES = 2 << 20
+"""Limits on the number and total size of queued operations; beyond that, reading from publishers pauses. All clients
+wait behind this backlog, so subscribers must take it within one timeout. That size thus tells a slow link from a fast
+one."""
 Work = Coroutine[Any, Any, object]
 
 
 class _Operation(NamedTuple):
     work: Work
-    fallback: Callable[[], Work] | None
     memory: int
     messages: int
 
@@ -33,7 +35,8 @@ class Outbox:
     Args:
         failed: called with the number of messages and the error of an operation that failed.
         drained: called when the congestion is over.
-        timeout: seconds to wait for subscribers whose queue is full. After that, they miss messages.
+        timeout: seconds for which a backlog waits for subscribers whose queue is full. After that, they may miss
+            messages.
 
     Attributes:
         is_congested: whether the backlog is so large that reading from publishers should pause.
@@ -51,21 +54,52 @@ class Outbox:
         self._memory = 0
         self._wake = asyncio.Event()
         self._cooldown_until = 0.0
+        self._waited = 0.0
+        """Seconds for which the present backlog has waited for subscribers."""
+        self._passed_bytes = 0
+        """How much of it they have taken in that time."""
 
     @property
     def may_wait(self) -> bool:
         """Whether operations should wait for subscribers whose queue is full."""
         return not self._cooldown_until or asyncio.get_running_loop().time() > self._cooldown_until
 
-    def submit(
-        self, work: Work, fallback: Callable[[], Work] | None = None, memory: int = 0, messages: int = 0
-    ) -> object:
+    async def within_timeout(self, publishing: Coroutine[Any, Any, int]) -> int:
+        """Within an operation, await a publication that may wait for subscribers; return its result.
+
+        Raises:
+            TimeoutError: they have used up the timeout of this backlog, and nothing was published.
+        """
+        try:
+            awaited = publishing.send(None)
+        except StopIteration as finished:
+            return int(finished.value)
+        loop = asyncio.get_running_loop()
+        with closing(publishing):
+            await continue_in_task()
+            began = loop.time()
+            deadline = began + self._timeout - self._waited
+
+            def arm(awaited: object) -> None:
+                # A publication may yield to the event loop after it has succeeded, which must not count as a timeout.
+                timeout.reschedule(None if awaited is None else deadline)
+
+            try:
+                async with timers.timeout(None) as timeout:
+                    return int(await _resume(publishing, awaited, arm))
+            except TimeoutError:
+                # Without a cooldown, a slow subscriber would delay each following backlog by another timeout.
+                self._cooldown_until = loop.time() + _WAIT_COOLDOWN
+                raise
+            finally:
+                self._waited += loop.time() - began
+
+    def submit(self, work: Work, memory: int = 0, messages: int = 0) -> object:
         """Run an operation after all earlier ones; return its result if it has finished at once, else None.
 
         Args:
             work: the operation, which usually finishes without waiting. It may start outside a task; see
                 `continue_in_task`.
-            fallback: returns the operation that replaces it after a timeout.
             memory: bytes that it occupies until it has finished.
             messages: the number of messages lost if it fails.
         """
@@ -80,7 +114,7 @@ class Outbox:
                 self._fail(messages, error)
                 return None
             work = _resume(work, awaited)
-        self._waiting.append(_Operation(work, fallback, memory, messages))
+        self._waiting.append(_Operation(work, memory, messages))
         self._memory += memory
         self._wake.set()
         if len(self._waiting) > _MAX_WAITING or self._memory > _MAX_WAITING_BYTES:
@@ -100,27 +134,19 @@ class Outbox:
             # It stays in the queue while it runs, so that `submit` does not start a later one ahead of it.
             operation = self._waiting[0]
             try:
-                await self._complete(operation)
+                await operation.work
             except Exception as error:
                 self._fail(operation.messages, error)
             finally:
                 self._waiting.popleft()
                 self._memory -= operation.memory
+                self._passed_bytes += operation.memory
+            if not self._waiting or self._passed_bytes >= _MAX_WAITING_BYTES:
+                self._waited = 0.0
+                self._passed_bytes = 0
         if self.is_congested:
             self.is_congested = False
             self._drained()
-
-    async def _complete(self, operation: _Operation) -> None:
-        if operation.fallback is None:
-            await operation.work
-            return
-        try:
-            async with timers.timeout(self._timeout):
-                await operation.work
-        except TimeoutError:
-            # Without a cooldown, a stuck subscriber would delay each following message by another timeout.
-            self._cooldown_until = asyncio.get_running_loop().time() + _WAIT_COOLDOWN
-            await operation.fallback()
 
     def _fail(self, messages: int, error: Exception) -> None:
         if not isinstance(error, CoveyError):
@@ -134,9 +160,12 @@ async def continue_in_task() -> None:
 
 
 @types.coroutine
-def _resume(work: Work, awaited: Any) -> Generator[Any, Any, None]:
-    """Run the rest of a coroutine that was started outside a task."""
+def _resume(
+    work: Work, awaited: Any, on_wait: Callable[[object], None] = lambda _awaited: None
+) -> Generator[Any, Any, Any]:
+    """Run the rest of a coroutine that was started outside a task. `on_wait` gets each future that it awaits."""
     while True:
+        on_wait(awaited)
         try:
             try:
                 given = yield awaited
@@ -144,5 +173,5 @@ def _resume(work: Work, awaited: Any) -> Generator[Any, Any, None]:
                 awaited = work.throw(error)
             else:
                 awaited = work.send(given)
-        except StopIteration:
-            return
+        except StopIteration as finished:
+            return finished.value

@@ -23,8 +23,8 @@ from .times import Date, Origin, StatementTime
 _log = get_logger(__name__)
 _APPLICATION = 0x636F766D
 """Identifies the file as a covey broker's store (SQLite's application_id)."""
-_PAUSE = 0.3
-"""Seconds between checks for changes. The changes of that time share one transaction, and a crash loses them."""
+_COMMIT_INTERVAL = 0.3
+"""Default seconds between writes. The changes of that time share one transaction, and a crash loses them."""
 _SCHEMA = """CREATE TABLE retained (
     topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
     ends REAL)"""
@@ -86,10 +86,12 @@ class RetainedFile:
 
     Args:
         path: the file, which is created if it is missing.
-        retained: the messages.
+        retained: the messages. Clients and the mesh are served from those, so they never wait for a commit.
+        commit_interval: seconds between writes that nobody waits for; None for the default.
     """
 
-    def __init__(self, path: str, retained: RetainedMessages) -> None:
+    def __init__(self, path: str, retained: RetainedMessages, commit_interval: float | None = None) -> None:
+        self._commit_interval = _COMMIT_INTERVAL if commit_interval is None else commit_interval
         self._path = path
         self._retained = retained
         self._database: sqlite3.Connection
@@ -171,7 +173,7 @@ class RetainedFile:
     async def run(self) -> None:
         """Write changes periodically, or at once if they are awaited, until cancelled."""
         while True:
-            await wait_event(self._is_awaited, _PAUSE)
+            await wait_event(self._is_awaited, self._commit_interval)
             self._is_awaited.clear()
             if self._retained.changed:
                 # The thread cannot be cancelled, so `close` must be able to wait for it.

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
+import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from covey import timers
@@ -50,6 +53,7 @@ from ..protocol.properties import call_properties, decode_properties, encode_cal
 from ..sessions.gate import called_service
 from ..sessions.router import Router
 from ..sessions.session import ClientRoute, ClientSession, Subscription
+from .abandoned_calls import AbandonedCalls
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -65,6 +69,9 @@ for calls, so further ones are refused."""
 CALL_TIMEOUT = 30.0
 """Seconds that a call from or to a client may take, unless its caller has set a timeout. A device that never answers
 would otherwise keep its place among `MAX_CALLS` for ever."""
+_MAX_BACKLOG = 16
+"""A client that has missed a timeout gets no further call of that service while it has this many. That is the default
+`limit` of a service."""
 _TIMEOUT_MARGIN = 0.1
 """Seconds by which the broker's timeout follows the caller's, so that the node ends the call first."""
 _SENT_POLL_INTERVAL = 0.02
@@ -81,6 +88,14 @@ class _Offer(NamedTuple):
     """Offers it in the mesh."""
     changed: asyncio.Event
     """Set when its providers change."""
+
+
+class _Question(NamedTuple):
+    """A call that a client has to answer."""
+
+    service: str
+    number: int
+    answer: asyncio.Future[Batch]
 
 
 class ClientAnswer:
@@ -133,8 +148,12 @@ class Services:
         self._answered: set[ClientSession] = set()
         """Connected clients that have got answers, which may still be on their way."""
         self._offers: dict[str, _Offer] = {}
-        self._asked: dict[ClientSession, dict[str, asyncio.Future[Batch]]] = {}
+        self._asked: dict[ClientSession, dict[str, _Question]] = {}
         """The calls that each provider has to answer, keyed by the last level of their topic."""
+        self._vacancy = asyncio.Event()
+        """Wakes the calls that wait for a provider with room."""
+        self._abandoned = AbandonedCalls(CALL_TIMEOUT, self._vacancy.set)
+        self._numbers = count()
 
     # -- clients as callers
 
@@ -175,9 +194,12 @@ class Services:
     def _handle_answer(self, session: ClientSession, batch: Batch) -> None:
         _, _, label = batch.topic.partition("/")
         # Only this session's calls are searched, so that no client can answer for another.
-        answer = self._asked.get(session, {}).get(label)
-        if answer is None or answer.done():
+        question = self._asked.get(session, {}).get(label)
+        if question is None or question.answer.done():
+            self._abandoned.note_late_answer(session, label)
             raise PacketRefused(NOT_AUTHORIZED, f"no call is waiting for {batch.topic[:80]!r}")
+        self._abandoned.note_answer(session, question.service, question.number)
+        answer = question.answer
         if batch.topic.startswith(ERROR):
             code = call_properties(batch.properties).get("code", "")
             answer.set_exception(ServiceError(batch.payloads[0].decode(errors="replace"), code=code))
@@ -231,7 +253,8 @@ class Services:
     def _has_only_clients(self, service: str) -> bool:
         """Whether only clients of this broker offer a service, so that the node's scheduler has nothing to choose.
 
-        Calls then go straight to them: they need no slot, and still arrive after a drain has withdrawn the offer.
+        Calls then go straight to them: they need none of its slots, and still arrive after a drain has withdrawn the
+        offer.
         """
         return bool(self._providers(service)) and not self._dispatcher.providers(service)
 
@@ -296,6 +319,7 @@ class Services:
         service = _offered_service(name)
         if service in self._offers:
             self._offers[service].changed.set()
+            self._vacancy.set()
         elif service and self._router.subscribers(name):
             changed = asyncio.Event()
             task = asyncio.create_task(self._offer(service, changed), name="service of MQTT clients")
@@ -350,28 +374,51 @@ class Services:
 
     def _least_busy(self, providers: list[Subscription]) -> list[Subscription]:
         """Return the providers with the fewest open calls, of any service. A client cannot state a limit."""
-        loads = [len(self._asked.get(provider.session, ())) for provider in providers]
+        sessions = [provider.session for provider in providers]
+        loads = [len(self._asked.get(session, ())) + self._abandoned.total(session) for session in sessions]
         lowest = min(loads, default=0)
         return [provider for provider, load in zip(providers, loads, strict=True) if load == lowest]
 
+    def _has_room(self, session: ClientSession, service: str) -> bool:
+        """Whether a provider keeps up with its calls, or has only a short backlog of them."""
+        abandoned = self._abandoned.count(session, service)
+        if not abandoned:
+            return True
+        awaited = sum(question.service == service for question in self._asked.get(session, {}).values())
+        return abandoned + awaited < _MAX_BACKLOG
+
+    async def _choose_provider(self, service: str, timeout: float) -> Subscription:
+        """Wait until a provider has room for a call, and return one of the least busy."""
+        expires = time.monotonic() + timeout
+        while providers := self._providers(service):
+            with_room = [provider for provider in providers if self._has_room(provider.session, service)]
+            if with_room:
+                return random.choice(self._least_busy(with_room))
+            self._vacancy.clear()
+            await timers.wait_event(self._vacancy, expires - time.monotonic())
+            if time.monotonic() >= expires:
+                raise ServiceError(
+                    "the MQTT client that offers this service has not answered its earlier calls"
+                )
+        raise ServiceError("the MQTT client that offers this service is offline")
+
     async def _ask(self, service: str, data: bytes, properties: Mapping[str, str], timeout: float) -> Any:
         """Let one of the providers answer a call. Without a content type, its answer is bytes, like a program's."""
-        providers = self._least_busy(self._providers(service))
+        timeout = min(timeout, NEVER)
+        expires = deadline(timeout)
+        provider = await self._choose_provider(service, timeout)
         label = os.urandom(8).hex()
-        if not providers:
-            raise ServiceError("the MQTT client that offers this service is offline")
-        # The label is random, so this spreads the calls evenly.
-        provider = providers[int(label, 16) % len(providers)]
         session = provider.session
         asked = self._asked.setdefault(provider.session, {})
         answer = asyncio.Future[Batch]()
-        asked[label] = answer
+        number = next(self._numbers)
+        asked[label] = _Question(service, number, answer)
         request = Batch(f"{SERVE}{service}/{label}", [data], 1, properties=encode_call_properties(properties))
-        request.expires = deadline(min(timeout, NEVER))
+        request.expires = expires
         try:
             session.deliver(request, ClientRoute.of([provider]))
             self._write()
-            async with timers.timeout(min(timeout, NEVER)):
+            async with timers.timeout(expires - time.monotonic()):
                 encoding, answered = _content_of(await answer, "bytes")
             return decode_value(*encode_value(answered, encoding))
         except InvalidValue as error:
@@ -382,20 +429,27 @@ class Services:
             raise ServiceError(f"the MQTT client {session.client[:80]!r} did not answer in time") from None
         finally:
             del asked[label]
+            self._vacancy.set()
             # Nobody waits for the answer any more, so a request that is still queued must not be carried out.
             if answer.cancelled():
-                session.withdraw(lambda batch: batch is request)
+                was_queued = session.withdraw(lambda batch: batch is request)
+                is_same_connection = self._asked.get(session) is asked
+                if is_same_connection and not was_queued:
+                    self._abandoned.add(session, label, service, number)
 
     def client_left(self, session: ClientSession) -> None:
         """Fail the calls that a client had not answered when its connection ended."""
         self._answered.discard(session)
+        self._abandoned.remove_client(session)
         if session not in self._asked:
             return
         # A persistent session would deliver them when the client returns, long after their callers have given up.
         session.withdraw(lambda batch: batch.topic.startswith(SERVE))
-        for answer in self._asked.pop(session).values():
-            if not answer.done():
-                answer.set_exception(ServiceError("the MQTT client that offers this service was lost"))
+        for question in self._asked.pop(session).values():
+            if not question.answer.done():
+                question.answer.set_exception(
+                    ServiceError("the MQTT client that offers this service was lost")
+                )
 
     # -- stopping
 

@@ -70,6 +70,15 @@ class Accounts:
         if self._take_warning(cause):
             _log.warning("an unknown number of MQTT messages may be lost: %s: %s", cause, detail[:200])
 
+    def warn_of_slow_subscriber(self, topic: str) -> None:
+        """Log that messages no longer wait for a member of the mesh. That member counts what it loses."""
+        if self._take_warning("a slow subscriber"):
+            _log.warning(
+                "a subscriber of %r in the mesh, or its link, is too slow for the MQTT clients, so the broker has "
+                "stopped waiting for it; it gets messages late, and counts those that it misses",
+                topic[:80],
+            )
+
     def _take_warning(self, cause: str) -> bool:
         """Return whether the rate limit allows a warning about a cause; if so, it counts as logged."""
         now = time.monotonic()

@@ -183,8 +183,8 @@ class Router:
         unshared = session, ""
         by_filter = self._tree.matching(batch.topic)
         matching = [subscribers[unshared] for subscribers in by_filter if unshared in subscribers]
-        if matching:
-            session.deliver(batch, ClientRoute.of(matching))
+        for route in ClientRoute.copies(matching):
+            session.deliver(batch, route)
 
     def replay(self, batch: Batch, made_after: float) -> bool:
         """Deliver a retained value to new subscriptions; return whether its topic has any subscribers.
@@ -203,7 +203,8 @@ class Router:
                 if subscriber.wants_retained:
                     by_session.setdefault(subscriber.session, []).append(subscriber)
         for session, matching in by_session.items():
-            session.deliver(batch, ClientRoute.of(matching), is_replay=True)
+            for route in ClientRoute.copies(matching):
+                session.deliver(batch, route, is_replay=True)
         batch.clear_cache()
         return has_subscribers
 
@@ -251,7 +252,8 @@ class Router:
                     found.shared.setdefault((group, subscription.filter), []).append(
                         ClientRoute.of([subscription])
                     )
-        found.direct.extend(map(ClientRoute.of, by_session.values()))
+        for matching in by_session.values():
+            found.direct.extend(ClientRoute.copies(matching))
         if len(topic) > _MAX_CACHED_TOPIC:
             return found
         if self._cache_bytes > _CACHE_BYTES:

@@ -43,7 +43,8 @@ _MAX_REPLAY_BYTES = 256 << 20
 _DELIVERY_OVERHEAD = 100
 _IDENTIFIER_OVERHEAD = 100
 _MAX_SUBSCRIPTION_IDS = 100
-"""The identifiers that one message carries. A client could otherwise enlarge every message by overlapping filters."""
+"""The copies of one message that a client gets, and the identifiers in each. A client could otherwise multiply every
+message by overlapping filters."""
 _MAX_IDENTIFIER = 0xFFFF
 """Packet identifiers run from 1 to this."""
 _WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
@@ -93,7 +94,7 @@ class Subscription:
 
 
 class ClientRoute(NamedTuple):
-    """The combined options of a session's matching subscriptions, so that the client gets a single copy."""
+    """The combined options of a session's matching subscriptions, which share one copy of a message."""
 
     session: ClientSession
     qos: int
@@ -102,21 +103,37 @@ class ClientRoute(NamedTuple):
     ids: tuple[int, ...]
 
     @classmethod
+    def copies(cls, matching: Sequence[Subscription]) -> list[ClientRoute]:
+        """Return a route for each subscription identifier among the subscriptions of one session.
+
+        The standard also permits one copy with all identifiers, but Node-RED discards that.
+        """
+        if len(matching) == 1:
+            return [cls.of(matching)]
+        by_identifier: dict[int, list[Subscription]] = {}
+        for subscription in matching:
+            identifier = subscription.options.identifier
+            if identifier not in by_identifier and len(by_identifier) >= _MAX_SUBSCRIPTION_IDS:
+                identifier = next(reversed(by_identifier))
+            by_identifier.setdefault(identifier, []).append(subscription)
+        return [cls.of(sharing) for sharing in by_identifier.values()]
+
+    @classmethod
     def of(cls, matching: Sequence[Subscription]) -> ClientRoute:
         """Combine subscriptions of one session."""
         # The copy must satisfy each of them: it has the highest QoS, and is left out only if all have No Local.
         qos = 0
         no_local = True
         as_published = False
-        ids = []
+        ids: list[int] = []
         for subscription in matching:
             options = subscription.options
             qos = max(qos, options.qos)
             no_local &= options.no_local
             as_published |= options.as_published
-            if options.identifier:
+            if options.identifier and options.identifier not in ids and len(ids) < _MAX_SUBSCRIPTION_IDS:
                 ids.append(options.identifier)
-        return cls(matching[0].session, qos, no_local, as_published, tuple(ids[:_MAX_SUBSCRIPTION_IDS]))
+        return cls(matching[0].session, qos, no_local, as_published, tuple(ids))
 
 
 class Pending(NamedTuple):
@@ -372,8 +389,12 @@ class ClientSession:
                     count += 1
         return count
 
-    def withdraw(self, is_obsolete: Callable[[Batch], bool]) -> None:
-        """Take back some queued messages, and those that an offline client would get again when it returns."""
+    def withdraw(self, is_obsolete: Callable[[Batch], bool]) -> bool:
+        """Take back some queued messages, and those that an offline client would get again when it returns.
+
+        Returns:
+            Whether any of them was still queued.
+        """
         live = self._live
         obsolete = [queued for queued in live.deliveries if is_obsolete(queued.batch)]
         for delivery in obsolete:
@@ -388,6 +409,7 @@ class ClientSession:
                 delivery, _ = sent
                 if is_obsolete(delivery.batch):
                     self._forget(identifier)
+        return bool(obsolete)
 
     # -- sending
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from covey.bounded import BoundedTable
+from covey.logs import get_logger
 
 from ..protocol.messages import Batch, deadline, text_size
 from ..protocol.packets import NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TAKEN_OVER, PacketRefused
@@ -18,6 +19,7 @@ from .admission import ClientAdmission
 from .gate import Gate
 from .session import ClientSession, Outlet, session_key, session_tag
 
+_log = get_logger(__name__)
 _SESSION_OVERHEAD = 3000
 _WILL_COPIES = 4
 """The broker and its node hold a will several times."""
@@ -244,7 +246,12 @@ class Sessions:
     def end_later(self, session: ClientSession, delay: float) -> None:
         """End a session after `delay` seconds, unless its client reconnects first."""
         self._cancel_expiry(session)
-        self._expiry_timers[session] = asyncio.get_running_loop().call_later(delay, self.end, session)
+        self._expiry_timers[session] = asyncio.get_running_loop().call_later(delay, self._expire, session)
+
+    def _expire(self, session: ClientSession) -> None:
+        cause = "the session of an offline client has expired"
+        self._accounts.drop(session.discard(), cause, repr(session.client[:80]))
+        self.end(session)
 
     def _cancel_expiry(self, session: ClientSession) -> None:
         timer = self._expiry_timers.pop(session, None)
@@ -296,6 +303,17 @@ class Sessions:
         """End all sessions, and publish the wills of clients that have not sent a normal DISCONNECT."""
         for session in list(self):
             self._disconnect(session, SHUTTING_DOWN)
+        # A persistent session also gets the wills of the other clients, so all are published before it is counted.
+        for session in list(self):
+            self.finish_will(session)
+        if persistent := [session for session in self if session.is_persistent]:
+            _log.warning(
+                "the broker stops, so subscriptions and queues are dropped (persistent sessions: %d, queued "
+                "messages: %d); clients such as %r must subscribe again",
+                len(persistent),
+                sum(session.waiting for session in persistent),
+                max(persistent, key=lambda session: session.waiting).client[:80],
+            )
         for session in list(self):
             self.end(session)
 
