@@ -14,11 +14,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from covey.discovery.listening import AddressFollower, Stop, node_addresses
-from covey.endpoint import TcpAddress, parse_tcp
-from covey.errors import EndpointError, PermissionDenied, ServiceError
+from covey.endpoint import TcpAddress
+from covey.errors import PermissionDenied, ServiceError
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
 from covey.security.trust.permissions import Action
 from covey.security.z85 import decode_z85
@@ -28,6 +29,7 @@ from covey.transports.transport import ListeningSocket
 from covey.unexpected import keep_running
 
 from .events import AnyEvent, Entered, Exited, Offered, Withdrew
+from .socket_view import SocketView
 from .trust_mode import TrustListener
 
 if TYPE_CHECKING:
@@ -68,6 +70,7 @@ class SocketNames(TrustListener):
         self.loop = asyncio.get_running_loop()
         self.unused: Callable[[], None] = lambda: None
         self.node = node
+        self._view = SocketView(node)
         self._own: dict[str, tuple[Serving, Callable[[], None]]] = {}
         """The bound sockets by service name, each with a callback that makes it check its connections."""
         self._followers: dict[object, tuple[str, Callable[[Sequence[BoundSocket]], None]]] = {}
@@ -129,6 +132,7 @@ class SocketNames(TrustListener):
             None if trust is None else self._server_security(trust, service),
             partial(_permits_client, trust, service),
             partial(_post, self.loop, self._withdraw, service),
+            self._view,
             f"{self.node.uuid} {service}".encode(),
             partial(_follow_addresses, interfaces, served, partial(runtime.ports.listen_at, port=port))
             if interfaces
@@ -202,6 +206,9 @@ class SocketNames(TrustListener):
 
     def certificate_changed(self, public_key: bytes | None) -> None:
         """Make all sockets check their connections. Their peers need not be peers of the node any more."""
+        self._recheck()
+
+    def _recheck(self) -> None:
         for _, recheck in self._own.values():
             recheck()
         self._schedule_refresh()
@@ -214,7 +221,9 @@ class SocketNames(TrustListener):
 
     def _on_event(self, event: AnyEvent) -> bool:
         """Handle a peer event; always return False, so that other readers receive it too."""
-        if isinstance(event, (Entered, Exited, Offered, Withdrew)):
+        if isinstance(event, (Entered, Exited)) and self._view.handle_event(event):
+            self._recheck()
+        elif isinstance(event, (Entered, Exited, Offered, Withdrew)):
             self._schedule_refresh()
         return False
 
@@ -240,19 +249,15 @@ class SocketNames(TrustListener):
         """Yield a key for each bound socket, and a function that creates its description."""
         node = self.node
         trust = self._trust
-        addresses = node._running.ports.addresses
-        own_host = addresses[0] if addresses else "127.0.0.1"
         own_key = None if trust is None else trust.keys.public_bytes
         for service in self._own:
             key = f"{node.uuid} {service}"
-            yield key, partial(_describe, key, own_host, trust, own_key)
+            yield key, partial(_describe, key, self._view, trust, own_key)
         for service, peers in node.services().items():
             if _SERVICE.fullmatch(service):
                 for peer in peers:
-                    with suppress(EndpointError):  # a node that only TIPC reaches
-                        host = parse_tcp(peer.endpoint, for_bind=False).host
-                        key = f"{peer.uuid} {service}"
-                        yield key, partial(_describe, key, host, trust, peer.public_key)
+                    key = f"{peer.uuid} {service}"
+                    yield key, partial(_describe, key, self._view, trust, peer.public_key)
 
 
 def _with_endpoint(sock: socket.socket) -> ListeningSocket:
@@ -275,15 +280,16 @@ async def _follow_addresses(
     await keep_running("the addresses of a socket", follower.run)
 
 
-def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None) -> BoundSocket:
-    _, _, socket_type, port = key.split(" ")
+def _describe(key: str, view: SocketView, trust: Trust | None, public_key: bytes | None) -> BoundSocket:
+    node, _, socket_type, port = key.split(" ")
     security = None
     if trust is not None and public_key is not None:
         security = trust.client_security(public_key)
     _, _, service = key.partition(" ")
     is_permitted = partial(_permits, trust, service, server=public_key)
-    endpoint = f"tcp://{TcpAddress(host, int(port))}"
-    return BoundSocket(key, endpoint, socket_type, security, is_permitted, key.encode())
+    return BoundSocket(
+        key, view, UUID(node).bytes, int(port), socket_type, security, is_permitted, key.encode()
+    )
 
 
 def _permits_client(trust: Trust | None, service: str, user_id: str) -> bool:

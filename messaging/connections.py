@@ -13,7 +13,9 @@ from __future__ import annotations
 import socket as system
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Protocol, cast
+
+from msgspec.structs import replace
 
 from covey import timers
 from covey.errors import CoveyError, HandshakeFailed, SocketClosed
@@ -26,7 +28,7 @@ from covey.transports.memory import shared_buffer
 from covey.transports.stream import StreamLink
 from covey.transports.transport import Dialer, StreamTransport
 from covey.transports.zmtp.connection import ConnectionConfig
-from covey.transports.zmtp.constants import LISTENER
+from covey.transports.zmtp.constants import DIALER, LISTENER
 from covey.transports.zmtp.events import PeerProperties
 
 from . import events as socket_events
@@ -49,6 +51,27 @@ _NOT_PERMITTED = "the mesh no longer permits this connection"
 _CLOSED = "the socket was closed"
 
 
+class PathWatch(Protocol):
+    """Watches the connections of a socket that uses names; see `named_paths.py`."""
+
+    @property
+    def link_type(self) -> type[StreamLink]:
+        """The class of those connections."""
+        ...
+
+    def accept(self, pipe: Pipe) -> None:
+        """A permitted peer has completed its handshake at a bound endpoint."""
+        ...
+
+    def check(self) -> None:
+        """The mesh may have changed."""
+        ...
+
+    def forget(self, pipe: Pipe) -> None:
+        """A pipe is being dropped."""
+        ...
+
+
 class Connections:
     """Opens, tracks and closes the connections of one socket, and keeps their statistics.
 
@@ -62,6 +85,7 @@ class Connections:
         dialers: the dialer of each outgoing pipe.
         leaving: pipes that are detached from the socket but still have messages to send.
         guards: by endpoint and `Pipe.connecting`, a function that says whether a peer may be connected now.
+        paths: None until the socket binds or connects to a name.
         handshakes: the handshakes in progress.
         monitor: publishes the socket's events.
         changed: wakes tasks when a peer connects or disconnects.
@@ -78,6 +102,7 @@ class Connections:
         self.dialers: dict[Pipe, Dialer] = {}
         self.leaving: dict[Pipe, Dialer | None] = {}
         self.guards: dict[tuple[str, bool], Callable[[Pipe, PeerProperties], bool]] = {}
+        self.paths: PathWatch | None = None
         self.monitor = Monitor()
         guarded = security is not None and security.mechanism != "NULL"
         self.handshakes = Handshakes(self.monitor, guarded=guarded, max_half_open=self.socket._max_half_open)
@@ -118,14 +143,20 @@ class Connections:
         dialer.start()
 
     def connector(
-        self, endpoint: str, pipe: Pipe, retry: Callable[[Exception, float], bool] | None = None
+        self,
+        endpoint: str,
+        pipe: Pipe,
+        retry: Callable[[Exception, float], bool] | None = None,
+        *,
+        default_timeout: float = 0.0,
     ) -> Connector:
         """Return a dialer that connects a pipe to a stream endpoint, and reconnects for as long as `retry` allows."""
         transport = self.socket.transport_to(endpoint)
+        options = self.socket.stream_options()
         return Connector(
             endpoint,
             transport,
-            self.socket.stream_options(),
+            replace(options, connect_timeout=options.connect_timeout or default_timeout),
             Backoff(max(self.socket.reconnect_ivl, 1) / 1000, self.socket.reconnect_ivl_max / 1000, jitter),
             lambda sock: self._connected(pipe, transport, sock),
             retry or (lambda error, delay: self.retry(pipe, error, delay)),
@@ -193,7 +224,8 @@ class Connections:
         pipe.address = address
         if not pipe.connecting and (eviction_candidate := self.handshakes.eviction_candidate()) is not None:
             self.lost(eviction_candidate, CoveyError("too many unfinished handshakes"), 0)
-        link = StreamLink(sock, self.link_settings(pipe), pipe, self.tasks.spawn, address)
+        link_type = self.paths.link_type if self.paths is not None and pipe.listener_id else StreamLink
+        link = link_type(sock, self.link_settings(pipe), pipe, self.tasks.spawn, address)
         self.handshakes.begin(pipe, link)
         link.start()
 
@@ -211,6 +243,8 @@ class Connections:
             metadata[MAX_FRAME_SIZE] = socket.maxmsgsize.to_bytes(8)
         if pipe is not None and pipe.listener_id:
             metadata[LISTENER] = pipe.listener_id
+        if pipe is not None and pipe.dialer_id:
+            metadata[DIALER] = pipe.dialer_id
         metadata.update(socket.metadata)
         interval = socket.heartbeat_ivl / 1000
         timeout = socket.heartbeat_timeout / 1000 if socket.heartbeat_timeout >= 0 else interval
@@ -266,8 +300,12 @@ class Connections:
         self.monitor.emit(socket_events.HandshakeSucceeded(pipe.endpoint, pipe.properties))
         if pipe.leaving:
             return
-        reason = self.socket.refusal(pipe) if self._is_permitted(pipe) else _NOT_PERMITTED
-        if reason:
+        if not self._is_permitted(pipe):
+            self.refuse(pipe, _NOT_PERMITTED)
+            return
+        if self.paths is not None and not pipe.connecting:
+            self.paths.accept(pipe)
+        if reason := self.socket.refusal(pipe):
             self.refuse(pipe, reason)
             return
         self.attach(pipe)
@@ -350,11 +388,13 @@ class Connections:
         return len(selected)
 
     def recheck(self) -> None:
-        """Disconnect the peers that their endpoint's guard no longer permits."""
+        """Disconnect the peers that their endpoint's guard no longer permits, and skip those that have died."""
         for pipe in [pipe for pipe in self.pipes if not self._is_permitted(pipe)]:
             self.refuse(pipe, _NOT_PERMITTED)
         for pipe in [pipe for pipe in self.leaving if not self._is_permitted(pipe)]:
             self.forget(pipe, _NOT_PERMITTED)
+        if self.paths is not None:
+            self.paths.check()
 
     def _is_permitted(self, pipe: Pipe) -> bool:
         guard = self.guards.get((pipe.endpoint, pipe.connecting))
@@ -405,6 +445,8 @@ class Connections:
         pending = self.handshakes.end(pipe)
         if pending is not None:
             pending.close()
+        if self.paths is not None:
+            self.paths.forget(pipe)
         unsent = pipe.unsent
         pipe.close()
         pipe.reset()

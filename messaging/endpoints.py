@@ -191,13 +191,11 @@ class Endpoints:
         return [await transport.bind(endpoint, settings, self._socket.stream_options(), new_owner)]
 
     async def _bind_to_name(self, names: NameService, endpoint: str) -> list[Binding]:
+        from .named_peers import prepare_to_accept
+
         canonical = names.check(endpoint, for_bind=True)
         offer = await names.offer(canonical, self._socket.socket_type, self._node, self._connections.recheck)
-        if offer.security is not None:
-            from .named_peers import warn_of_ignored_authenticator
-
-            warn_of_ignored_authenticator(self._connections, canonical, self._connections.security)
-        self._connections.guards[canonical, False] = lambda _pipe, peer: offer.permits(peer.user_id)
+        prepare_to_accept(self._connections, canonical, offer)
         transport = stream_transport(offer.listening[0].endpoint)
         accept = self._acceptor(transport, canonical, offer.security, offer.listener_id)
         return [_NamedBinding(canonical, offer, accept)]

@@ -2,31 +2,51 @@
 
 `connect` creates the first pipe, so that a program may send before any socket is bound. Pipes for further sockets are
 added when their connection is ready. When a socket disappears, its pipe connects to a new one. If there is none, its
-unsent messages go to one of the sockets that are still connected.
+unsent messages go to one of the sockets that are still connected. Each attempt to connect uses the address at which
+the node knows its peer then; `named_paths.py` watches the connections that exist.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Sequence
 
+from covey.bounded import MAX_NODES, BoundedTable
+from covey.endpoint import TcpAddress
 from covey.logs import get_logger
 from covey.security.mechanism import Security
 from covey.transports.connector import Connector
-from covey.transports.names import BoundSocket, NameService
+from covey.transports.names import BoundName, BoundSocket, NameService, NodeState
 
 from .connections import Connections
+from .named_paths import NamedPaths
 from .pipe import Pipe
 
 _INITIAL_RETRY_DELAY = 0.1
 _MAX_RETRY_DELAY = 10.0
 """Bounds of the retry delay, in seconds, for an announced socket that does not answer while others do."""
+_CONNECT_TIMEOUT = 5.0
+"""The default limit on one attempt, in seconds. The system would keep trying a former address for minutes."""
+_WARN_AFTER = 3.0
+"""Seconds for which attempts must keep failing, although the peer's node is alive, before a warning."""
+_TOKEN_SIZE = 16
 _SOCKET_GONE = "the bound socket is gone"
 
 _log = get_logger(__name__)
 
 
-def warn_of_ignored_authenticator(connections: Connections, endpoint: str, security: Security | None) -> None:
+def prepare_to_accept(connections: Connections, endpoint: str, offer: BoundName) -> None:
+    """Let the mesh guard and watch the connections that a socket accepts under a name."""
+    if offer.security is not None:
+        _warn_of_ignored_authenticator(connections, endpoint, connections.security)
+    NamedPaths.of(connections).meshes[endpoint] = offer.mesh
+    connections.guards[endpoint, False] = lambda _pipe, peer: offer.permits(peer.user_id)
+
+
+def _warn_of_ignored_authenticator(
+    connections: Connections, endpoint: str, security: Security | None
+) -> None:
     """Warn if `security`, which a protected mesh replaces with its own, would have refused some peers."""
     pipe = connections.new_pipe(endpoint, connecting=False)
     pipe.security = security
@@ -52,7 +72,14 @@ class NamedPeers:
         self.security = security
         self.connections = connections
         self.dialers: dict[Pipe, NamedDialer] = {}
+        self.paths = NamedPaths.of(connections)
+        self.token = os.urandom(_TOKEN_SIZE)
+        """Lets a bound socket recognize this one when it reconnects from another address."""
         self._loop = asyncio.get_running_loop()
+        self._hosts: dict[str, str] = {}
+        """The last known address of each bound socket, which is still needed after this node has left."""
+        self._failing_since: dict[str, float] = {}
+        self._warned: BoundedTable[str, None] = BoundedTable(MAX_NODES)
         self._bound: dict[str, BoundSocket] = {}
         self._backing_off: dict[str, asyncio.TimerHandle] = {}
         self._retry_delays: dict[str, float] = {}
@@ -78,12 +105,26 @@ class NamedPeers:
     def _found(self, bound: Sequence[BoundSocket]) -> None:
         """Replace the list of bound sockets, skipping those of incompatible types."""
         types = self.connections.socket.peer_types
-        self._bound = {target.key: target for target in bound if target.socket_type in types}
+        compatible = [target for target in bound if target.socket_type in types]
+        self._hosts = {target.key: self.host_of(target) for target in compatible}
+        self._bound = {target.key: target for target in compatible if self._hosts[target.key]}
+        self._failing_since = {key: at for key, at in self._failing_since.items() if key in self._bound}
+        for target in compatible:
+            lacks_tcp = target.key not in self._bound and target.mesh.state_of(target.node) is NodeState.ALIVE
+            if lacks_tcp:
+                self._warn_once(target, f"port {target.port}", target.mesh.likely_obstacle(target.node))
         if not self._has_checked_security and any(target.security for target in self._bound.values()):
             self._has_checked_security = True
-            warn_of_ignored_authenticator(self.connections, self.endpoint, self.security)
+            _warn_of_ignored_authenticator(self.connections, self.endpoint, self.security)
         self.connections.recheck()
         self.schedule_assignment()
+
+    def host_of(self, target: BoundSocket) -> str:
+        """Return the current address of a bound socket, or else the last known one."""
+        host = target.mesh.host_of(target.node)
+        if host and target.key in self._hosts:
+            self._hosts[target.key] = host
+        return host or self._hosts.get(target.key, "")
 
     def _is_permitted(self, pipe: Pipe) -> bool:
         dialer = self.dialers.get(pipe)
@@ -101,8 +142,12 @@ class NamedPeers:
             return
         known = {key: target for key, target in self._bound.items() if key not in self._backing_off}
         for dialer in self.dialers.values():
-            if dialer.target is not None and dialer.target.key not in known and not dialer.is_busy:
+            if dialer.target is None or dialer.is_busy:
+                continue
+            if dialer.target.key not in known:
                 dialer.switch_to(None)
+            elif dialer.is_outdated:
+                dialer.switch_to(dialer.target)
         taken = {
             dialer.target.key for dialer in self.dialers.values() if dialer.target and not dialer.pipe.leaving
         }
@@ -110,10 +155,11 @@ class NamedPeers:
         connected = [
             dialer.target
             for dialer in self.dialers.values()
-            if dialer.target and dialer.pipe.link is not None
+            if dialer.target and dialer.pipe.link is not None and not self.paths.is_skipped(dialer.pipe)
         ]
         for dialer in [other for other in self.dialers.values() if other.target is None]:
             if free:
+                dialer.is_spare = False
                 dialer.switch_to(free.pop(0))
             elif connected:
                 self._retire(dialer, connected[0])
@@ -126,11 +172,13 @@ class NamedPeers:
         connections = self.connections
         socket = self.connections.socket
         pipe = connections.new_pipe(self.endpoint, connecting=True)
-        if not socket.refusal(pipe):
-            socket.pipe_dialling(pipe)
-            dialer = self.dialer(pipe)
-            connections.dialers[pipe] = dialer
-            dialer.switch_to(bound)
+        if socket.refusal(pipe):
+            self.paths.close_dead()  # Its pipe is then assigned again.
+            return
+        socket.pipe_dialling(pipe)
+        dialer = self.dialer(pipe)
+        connections.dialers[pipe] = dialer
+        dialer.switch_to(bound)
 
     def _retire(self, dialer: NamedDialer, other: BoundSocket) -> None:
         """Remove a pipe that has no target; `other` gets its unsent messages if the socket type allows any receiver."""
@@ -139,6 +187,7 @@ class NamedPeers:
         if not pipe.unsent or not socket.sends_in_turn:
             self.connections.forget(pipe, _SOCKET_GONE)
             return
+        dialer.is_spare = True
         dialer.switch_to(other)
         if not pipe.leaving and not socket.awaits(pipe):
             self.connections.close_gracefully(pipe, _SOCKET_GONE, -1)
@@ -148,12 +197,19 @@ class NamedPeers:
     def succeeded(self, bound: BoundSocket) -> None:
         """Reset the retry delay of a socket that answered, and reassign pipes."""
         self._retry_delays.pop(bound.key, None)
+        self._failing_since.pop(bound.key, None)
+        self._warned.pop(bound.key, None)
         self.schedule_assignment()
 
     def may_retry(self, dialer: NamedDialer, error: Exception, delay: float) -> bool:
         """Return whether to retry the same socket; if not, the pipe is assigned to another one."""
         target = dialer.target
         assert target is not None
+        if target.key in self._bound and dialer.is_outdated:
+            self._failing_since.pop(target.key, None)
+            self.schedule_assignment()
+            return self.connections.retry(dialer.pipe, error, delay)
+        self._note_failure(dialer, target, error)
         other_links = (pipe.link for pipe in self.dialers if pipe is not dialer.pipe)
         if target.key in self._bound and all(link is None for link in other_links):
             return self.connections.retry(dialer.pipe, error, delay)
@@ -164,6 +220,26 @@ class NamedPeers:
         dialer.switch_to(None)
         self.schedule_assignment()
         return False
+
+    def _note_failure(self, dialer: NamedDialer, target: BoundSocket, error: Exception) -> None:
+        """Warn if attempts keep failing. A failure of the peer's node or of the network is no reason for that."""
+        is_announced = target.key in self._bound and target.mesh.state_of(target.node) is NodeState.ALIVE
+        if not is_announced or dialer.has_succeeded:
+            self._failing_since.pop(target.key, None)
+            return
+        now = self._loop.time()
+        if now < self._failing_since.setdefault(target.key, now) + _WARN_AFTER:
+            return
+        cause = target.mesh.likely_obstacle(target.node)
+        if not isinstance(error, OSError):
+            cause = "either the sockets' security differs, or NAT leads that port to another program"
+        where = f"{TcpAddress(dialer.host, target.port)} ({str(error) or 'no answer'})"
+        self._warn_once(target, where, cause)
+
+    def _warn_once(self, target: BoundSocket, where: str, cause: str) -> None:
+        if target.key not in self._warned:
+            self._warned[target.key] = None
+            _log.warning("%s is announced, but cannot be reached at %s: %s", self.endpoint, where, cause)
 
     def _retry(self, key: str) -> None:
         del self._backing_off[key]
@@ -184,11 +260,17 @@ class NamedDialer:
 
     Attributes:
         target: the socket to connect to; None while there is none.
+        host: the address of `target` that is being used.
+        is_spare: whether another pipe is connected to `target` too, whose connection this one must not replace.
+        has_succeeded: whether the latest attempt completed its handshake.
     """
 
     def __init__(self, peers: NamedPeers, pipe: Pipe) -> None:
         self.pipe = pipe
         self.target: BoundSocket | None = None
+        self.host = ""
+        self.is_spare = False
+        self.has_succeeded = False
         self._peers = peers
         self._connector: Connector | None = None
 
@@ -201,6 +283,11 @@ class NamedDialer:
     def is_busy(self) -> bool:
         """Whether the pipe is connected or in a handshake."""
         return self.pipe.link is not None or self.pipe in self._peers.connections.handshakes.waiting
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the target has another address by now."""
+        return self.target is not None and self._peers.host_of(self.target) not in (self.host, "")
 
     def start(self) -> None:
         """Connect as soon as a socket is found."""
@@ -215,15 +302,25 @@ class NamedDialer:
         if target is not None:
             self.pipe.security = target.security or self._peers.security
             self.pipe.listener_id = target.listener_id
+            self.pipe.dialer_id = target.mesh.own + (b"" if self.is_spare else self._peers.token)
+            self.host = self._peers.host_of(target) or self.host
+            endpoint = f"tcp://{TcpAddress(self.host, target.port)}"
             self._connector = self._peers.connections.connector(
-                target.endpoint, self.pipe, lambda error, delay: self._peers.may_retry(self, error, delay)
+                endpoint, self.pipe, self._may_retry, default_timeout=_CONNECT_TIMEOUT
             )
             self._connector.start()
+
+    def _may_retry(self, error: Exception, delay: float) -> bool:
+        may_retry = self._peers.may_retry(self, error, delay)
+        self.has_succeeded = False
+        return may_retry
 
     def succeeded(self) -> None:
         """Record that the handshake succeeded."""
         if self._connector is not None and self.target is not None:
             self._connector.succeeded()
+            self.has_succeeded = True
+            self._peers.paths.watch(self.pipe, self.target.mesh, [self.target.node], self.host)
             self._peers.succeeded(self.target)
 
     def lost(self, error: Exception) -> None:

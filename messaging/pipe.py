@@ -150,6 +150,7 @@ class Pipe:
         "address",
         "connecting",
         "created_at",
+        "dialer_id",
         "dropped",
         "endpoint",
         "flushes_immediately",
@@ -200,6 +201,8 @@ class Pipe:
         """This connection's security, or None to use the socket's."""
         self.listener_id = b""
         """The identity of the named socket at the listening end, which the handshake checks."""
+        self.dialer_id = b""
+        """The identity of this end, if it connects to a named socket."""
         self._capacity = 0  # the high-water mark minus the messages in the link
         self._flush_at = 0  # number of messages in the outbox that triggers a flush
         self.open_until = 0
@@ -424,6 +427,17 @@ class Pipe:
         self._update_capacity(0)
         self.full = False
         self.wake_sent_waiter()
+
+    def move_outbox(self, heirs: Sequence[Pipe]) -> None:
+        """Deal the queued messages out to other pipes, even beyond their high-water marks. The caller flushes those."""
+        messages = list(self.outbox)
+        self.reset()
+        for turn, heir in enumerate(heirs):
+            share = heir.drop_oversized(messages[turn :: len(heirs)])
+            heir.outbox.extend(share)
+            heir._count_large(share)
+            heir._update_capacity(heir.link.in_flight if heir.link is not None else 0)
+            heir.full |= heir.room <= 0
 
     def leave(self) -> None:
         """Stop receiving; queued messages are still sent."""

@@ -177,6 +177,7 @@ class BalancedSender(Sender):
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
         self._writable: deque[Pipe] = deque()  # pipes with room, the next one first
+        self._skipped: frozenset[Pipe] = frozenset()  # pipes whose peers a mesh has found dead
         self._only: Pipe | None = None  # the only pipe with room, as of the last write
 
     @role("sends")
@@ -391,7 +392,7 @@ class BalancedSender(Sender):
         if not self._pipes or not self._may_bypass_push:
             raise WouldBlock("no peer can take the message that the iterator has just produced")
         # Another thread has used the room. One message beyond the high-water mark is better than a lost one.
-        pipe = max(self._pipes, key=lambda pipe: pipe.room)
+        pipe = max(self._pipes, key=lambda pipe: (pipe not in self._skipped, pipe.room))
         pipe.write(message)
         if not pipe.full:  # The write has flushed it.
             self.pipe_writable(pipe)
@@ -469,9 +470,30 @@ class BalancedSender(Sender):
     def pipe_writable(self, pipe: Pipe) -> None:
         """Put the pipe back into the rotation and wake a waiting task."""
         self._only = None
-        if pipe in self._pipes and pipe not in self._writable:
+        is_usable = pipe in self._pipes and pipe not in self._skipped
+        if is_usable and pipe not in self._writable:
             self._writable.append(pipe)
         self._writers.wake_all()
+
+    def skip_pipes(self, skipped: frozenset[Pipe]) -> None:
+        """Take exactly these pipes out of the rotation, and give their queued messages to the connected others."""
+        self.give_out()
+        returning = self._skipped - skipped
+        self._skipped = skipped
+        self._only = None
+        heirs = [pipe for pipe in self._pipes if pipe.link is not None and pipe not in skipped]
+        # A request's reply must come from its pipe, and a conflated message is older than the others' are.
+        may_move = self._may_bypass_push and not self.conflates()
+        backlogs = [pipe for pipe in self._pipes if pipe in skipped and pipe.outbox]
+        if heirs and backlogs and may_move:
+            for pipe in backlogs:
+                pipe.move_outbox(heirs)
+            for pipe in heirs:
+                pipe.flush()
+        for pipe in [pipe for pipe in self._writable if pipe.full or pipe in skipped]:
+            self._writable.remove(pipe)
+        for pipe in [pipe for pipe in self._pipes if pipe in returning and not pipe.full]:
+            self.pipe_writable(pipe)
 
 
 def as_messages(batch: list[Payload | Sequence[Payload]]) -> list[Message]:

@@ -2,13 +2,49 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 from covey.security.mechanism import Security
 from covey.values import Value
 
 from .transport import ListeningSocket
+
+NODE_ID_SIZE: Final = 16
+
+
+class NodeState(enum.IntEnum):
+    """What a node knows about another one, from the most to the least alive."""
+
+    ALIVE = 0
+    SUSPECT = 1
+    DEAD = 2
+    UNKNOWN = 3
+    """It has said goodbye or was never met, or this node has left. Sockets may work without their nodes."""
+
+
+class MeshView(Protocol):
+    """What a socket's node knows about the other nodes, which are named by their ids. Any thread may ask."""
+
+    own: bytes
+    """The id of the socket's own node."""
+
+    def state_of(self, node: bytes) -> NodeState:
+        """Return the state of a node."""
+        ...
+
+    def host_of(self, node: bytes) -> str:
+        """Return the current address of a node; empty if it has none."""
+        ...
+
+    def nodes_at(self, host: str) -> list[bytes]:
+        """Return the nodes at an address."""
+        ...
+
+    def likely_obstacle(self, node: bytes) -> str:
+        """Return the likely reason why a node's socket is unreachable, and what to do."""
+        ...
 
 
 class BoundSocket(Value):
@@ -16,8 +52,10 @@ class BoundSocket(Value):
 
     key: str
     """Unique for each bound socket; changes when it restarts."""
-    endpoint: str
-    """The TCP endpoint, such as `tcp://10.0.0.1:49152`."""
+    mesh: MeshView
+    node: bytes
+    """The id of its node, whose address it shares."""
+    port: int
     socket_type: str
     """The socket type, such as PUSH or PULL."""
     security: Security | None
@@ -43,6 +81,7 @@ class BoundName(Value):
     """Returns whether the peer with a user id may be connected now."""
     withdraw: Callable[[], None]
     """Withdraws the name."""
+    mesh: MeshView
     listener_id: bytes = b""
     """Tells this socket from earlier and later owners of its port."""
     follow: Callable[[Accept, Sequence[Close]], Coroutine[None, None, None]] | None = None
@@ -73,7 +112,7 @@ class NameService(Protocol):
             endpoint: the name to publish.
             socket_type: the type to advertise for the socket.
             node: the socket's `node=` argument.
-            recheck: called when the answers of `BoundName.permits` may have changed.
+            recheck: called when the answers of `BoundName.permits` may have changed, or a node has died or returned.
 
         Raises:
             CoveyError: the name cannot be published.

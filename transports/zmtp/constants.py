@@ -48,3 +48,5 @@ MISSED: Final = b"\x06MISSED"
 # covey's own handshake property. A listener states who it is, and a connecting end whom it expects, because ports and
 # private addresses are reused. The handshake fails if both state it and the values differ.
 LISTENER: Final = "X-Covey-Listener"
+# A named socket that connects states the id of its node, followed by a token that it keeps when it reconnects.
+DIALER: Final = "X-Covey-Dialer"

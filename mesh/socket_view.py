@@ -1,0 +1,95 @@
+"""What a node knows about its peers, for its named sockets."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from covey.bounded import MAX_NODES, BoundedTable
+from covey.endpoint import parse_tcp
+from covey.errors import EndpointError
+from covey.transports.names import NodeState
+
+from .events import Entered, Exited
+
+if TYPE_CHECKING:
+    from .node import Node
+    from .peers.record import PeerRecord
+
+_DEATHS: Final = frozenset({"expired", "link lost", "replaced", "withdrawn", "out of reach"})
+"""The reasons for an exit that suggest that the peer's sockets are gone too. They may outlive a goodbye."""
+
+
+class SocketView:
+    """Implements `MeshView`. Sockets call it from their own threads, so those methods only read."""
+
+    def __init__(self, node: Node) -> None:
+        self.own = node.uuid.bytes
+        self._node = node
+        self._dead: BoundedTable[bytes, None] = BoundedTable(MAX_NODES)
+
+    def handle_event(self, event: Entered | Exited) -> bool:
+        """Record a death or a return, and return whether the event was one."""
+        node = event.peer.uuid.bytes
+        if isinstance(event, Exited) and event.reason in _DEATHS:
+            self._dead[node] = None
+            return True
+        if isinstance(event, Entered) and node in self._dead:
+            del self._dead[node]
+            return True
+        return False
+
+    def state_of(self, node: bytes) -> NodeState:
+        """Return the failure detector's view of a node."""
+        if self._node._runtime is None:
+            return NodeState.UNKNOWN
+        if node == self.own:
+            return NodeState.ALIVE
+        record = self._record(node)
+        if record is not None:
+            return NodeState.SUSPECT if record.is_suspect else NodeState.ALIVE
+        return NodeState.DEAD if node in self._dead else NodeState.UNKNOWN
+
+    def host_of(self, node: bytes) -> str:
+        """Return a node's current address; empty if it is not a peer, or only TIPC reaches it."""
+        runtime = self._node._runtime
+        if runtime is not None and node == self.own:
+            return next(iter(runtime.ports.addresses), "127.0.0.1")
+        record = self._record(node)
+        return "" if record is None else _host_in(record.endpoint)
+
+    def nodes_at(self, host: str) -> list[bytes]:
+        """Return the peers at an address without a zone."""
+        return [
+            record.uuid.bytes
+            for record in list(self._peers().values())
+            if any(_host_in(endpoint).partition("%")[0] == host for endpoint in record.endpoints.candidates)
+        ]
+
+    def likely_obstacle(self, node: bytes) -> str:
+        """Return the likely reason why the port of a peer's socket is unreachable, and what to do."""
+        record = self._record(node)
+        if record is not None and record.is_on_tipc:
+            return "only TIPC reaches its node, and mesh:// sockets need TCP"
+        if record is not None and not record.path.is_direct:
+            return (
+                "its machine is probably behind NAT or a firewall, and mesh:// sockets are not relayed; "
+                "bind at the end that accepts connections, or open the node's ports there"
+            )
+        return "a firewall or NAT probably blocks that port; open the node's whole range of ports there"
+
+    def _peers(self) -> dict[UUID, PeerRecord]:
+        runtime = self._node._runtime
+        return {} if runtime is None else runtime.connections.table.peers
+
+    def _record(self, node: bytes) -> PeerRecord | None:
+        return self._peers().get(UUID(bytes=node))
+
+
+@lru_cache(MAX_NODES)
+def _host_in(endpoint: str) -> str:
+    try:
+        return parse_tcp(endpoint, for_bind=False).host
+    except EndpointError:
+        return ""

@@ -1,0 +1,358 @@
+"""`mesh://` sockets follow what their nodes learn: new addresses, failed networks and deaths."""
+
+import asyncio
+
+import pytest
+
+import covey
+from covey.messaging.events import Disconnected
+from tests.simulation import TCP, simulated
+from tests.simulation.meshes import SEED
+
+pytestmark = pytest.mark.integration
+
+NAME = "mesh://work"
+either_end_binds = pytest.mark.parametrize("sender_binds", [False, True])
+
+
+class End:
+    """A socket with its own node. It sends numbers, or collects them."""
+
+    def __init__(self, process, socket):
+        self.process = process
+        self.host = process.host
+        self.socket = socket
+        self.events = []
+        self.numbers = []
+        socket.report_to(self.events.append)
+
+    @classmethod
+    async def start(cls, host, kind, *, binds, node=None, **options):
+        process = await host.start_node(**node or {})
+        socket = await process.enter(process.call(kind, node=process.node, linger=0, **options))
+        end = cls(process, socket)
+        if kind is covey.Sub:
+            process.call(socket.subscribe, b"")
+        await process.run(socket.bind(NAME) if binds else socket.connect(NAME))
+        return end
+
+    def collect(self):
+        async def receive():
+            while True:
+                frames = await self.socket.recv_multipart()
+                self.numbers.append(int(frames[-1]))
+
+        self.process.run(receive())
+        return self
+
+    async def send(self, seconds, size=0):
+        """Send ten numbers a second, and return them once they have had time to arrive."""
+
+        async def send():
+            for _ in range(int(10 * seconds)):
+                await self.socket.send(str(len(self.numbers)).encode().ljust(size))
+                self.numbers.append(len(self.numbers))
+                await asyncio.sleep(0.1)
+
+        first = len(self.numbers)
+        await self.process.run(send())
+        return self.numbers[first:]
+
+    @property
+    def dropped(self):
+        return self.process.call(self.socket.statistics).dropped
+
+    @property
+    def has_disconnected(self):
+        return any(isinstance(event, Disconnected) for event in self.events)
+
+
+async def pair(hosts, sender_binds, kinds=(covey.Push, covey.Pull), node=None, **options):
+    sender = await End.start(hosts[0], kinds[0], binds=sender_binds, node=node, **options)
+    receiver = await End.start(hosts[1], kinds[1], binds=not sender_binds, node=node)
+    await asyncio.sleep(5)
+    return sender, receiver
+
+
+async def farm(world, sender_binds, kinds=(covey.Push, covey.Pull)):
+    lan = world.link()
+    sender = await End.start(world.host("sender", lan), kinds[0], binds=sender_binds)
+    workers = [await End.start(world.host(name, lan), kinds[1], binds=not sender_binds) for name in "ab"]
+    await asyncio.sleep(5)
+    return sender, *workers
+
+
+def hosts_on(world, *links):
+    return [world.host(name, *links) for name in ("sender", "receiver")]
+
+
+def power_off(end):
+    end.host.interface.loss = 1.0
+    end.host.crash()
+
+
+async def assert_resumes(sender, receiver):
+    """Assert that messages flow again within 12 s, in order, and that each missing one is counted."""
+    await sender.send(12)
+    late = await sender.send(2)
+    assert receiver.numbers[-len(late) :] == late
+    assert receiver.numbers == sorted(set(receiver.numbers))
+    if not isinstance(sender.socket, covey.Pub):  # Without a subscriber, a message is not lost.
+        assert sender.dropped == len(sender.numbers) - len(receiver.numbers)
+    assert sender.socket.connected_count() == receiver.socket.connected_count() == 1
+
+
+# -- new addresses
+
+
+@either_end_binds
+@pytest.mark.parametrize("mover", [0, 1])
+@pytest.mark.parametrize(
+    "kinds",
+    [
+        (covey.Push, covey.Pull),
+        (covey.Pub, covey.Sub),
+        (covey.Pair, covey.Pair),
+        (covey.Dealer, covey.Router),
+    ],
+)
+@simulated
+async def test_a_connection_follows_a_move(world, kinds, mover, sender_binds):
+    hosts = hosts_on(world, world.link())
+    sender, receiver = await pair(hosts, sender_binds, kinds, routing_id=b"always the same")
+    receiver.collect()
+    await sender.send(1)
+    hosts[mover].interface.change_address()
+    await assert_resumes(sender, receiver)
+    assert sender.dropped
+    if kinds[0] is covey.Pub and sender_binds:
+        assert receiver.process.call(receiver.socket.statistics).missed == sender.dropped
+
+
+@either_end_binds
+@pytest.mark.parametrize("mover", [0, 1])
+@pytest.mark.parametrize("outage", [0, 20])
+@pytest.mark.usefixtures("short_secret_chain")
+@simulated
+async def test_an_idle_connection_in_a_protected_mesh_follows_a_move(world, outage, mover, sender_binds):
+    hosts = hosts_on(world, world.link())
+    sender, receiver = await pair(hosts, sender_binds, node={"secret": covey.Secret.generate()})
+    receiver.collect()
+    hosts[mover].unplug()
+    await asyncio.sleep(outage)
+    hosts[mover].interface.change_address()
+    hosts[mover].plug()
+    await asyncio.sleep(12)
+    assert await sender.send(1) == receiver.numbers
+    assert not sender.dropped
+
+
+@either_end_binds
+@pytest.mark.parametrize("unplugged", [0, 1])
+@simulated
+async def test_a_connection_leaves_a_network_that_fails(world, unplugged, sender_binds):
+    hosts = hosts_on(world, world.link(), world.link())
+    sender, receiver = await pair(hosts, sender_binds)
+    receiver.collect()
+    await sender.send(1)
+    (connection,) = sender.process.call(sender.socket.statistics).connections
+    in_use = [one.address for one in hosts[1].interfaces].index(connection.peer_address.partition(":")[0])
+    hosts[unplugged].interfaces[in_use].unplug()
+    await assert_resumes(sender, receiver)
+
+
+@either_end_binds
+@simulated
+async def test_a_move_loses_nothing_that_waits_for_a_slow_reader(world, sender_binds):
+    hosts = hosts_on(world, world.link())
+    sender = await End.start(hosts[0], covey.Push, binds=sender_binds)
+    receiver = await End.start(hosts[1], covey.Pull, binds=not sender_binds, rcvhwm=2)
+    await sender.send(5)
+    hosts[1].interface.change_address()
+    await asyncio.sleep(12)
+    await assert_resumes(sender, receiver.collect())
+    assert not sender.dropped
+
+
+@either_end_binds
+@simulated
+async def test_a_working_connection_stays_when_the_nodes_find_a_better_path(world, sender_binds):
+    air, cable = world.link(), world.link()
+    hosts = [world.host(name, air, wifi=True) for name in ("sender", "receiver")]
+    sender, receiver = await pair(hosts, sender_binds)
+    await sender.send(10, size=50_000)
+    for host in hosts:
+        host.add_interface(cable)
+    await sender.send(30, size=50_000)  # The reader stalls once it has a thousand messages.
+    await asyncio.sleep(30)
+    assert hosts[1].interfaces[1].address in sender.process.node.peers()[0].endpoint
+    await assert_resumes(sender, receiver.collect())
+    assert not sender.has_disconnected
+
+
+@simulated
+async def test_a_subscriber_reconnects_when_its_router_has_a_new_address(world):
+    server = world.host("server", world.backbone)
+    home = world.link(nat="cone")
+    publisher = await End.start(server, covey.Pub, binds=True, node={"gossip_bind": SEED})
+    subscriber = await End.start(world.host("laptop", home), covey.Sub, binds=False, node={"seeds": "server"})
+    await asyncio.sleep(5)
+    home.router.outside.change_address()
+    home.router.forget()
+    await assert_resumes(publisher, subscriber.collect())
+
+
+# -- deaths and outages
+
+
+@either_end_binds
+@pytest.mark.parametrize("kinds", [(covey.Push, covey.Pull), (covey.Dealer, covey.Router)])
+@pytest.mark.parametrize("names_its_node", [True, False])
+@simulated
+async def test_a_dead_peer_is_skipped(world, monkeypatch, names_its_node, kinds, sender_binds):
+    if not names_its_node:
+        monkeypatch.setattr("covey.messaging.connections.DIALER", "X-Unknown")
+    sender, dead, alive = await farm(world, sender_binds, kinds)
+    alive.collect()
+    power_off(dead)
+    await sender.send(5)
+    late = await sender.send(5)
+    assert alive.numbers[-len(late) :] == late
+    abandoned = await sender.process.run(sender.socket.close(5000))
+    assert abandoned == len(sender.numbers) - len(alive.numbers)
+
+
+@either_end_binds
+@simulated
+async def test_requests_skip_a_dead_peer(world, sender_binds):
+    sender, dead, alive = await farm(world, sender_binds, (covey.Req, covey.Rep))
+    power_off(dead)
+    await asyncio.sleep(5)
+    for _ in range(4):
+        await sender.process.run(sender.socket.send(b"question"))
+        await alive.process.run(asyncio.wait_for(alive.socket.recv(), 1))
+        await alive.process.run(alive.socket.send(b"answer"))
+        assert await sender.process.run(sender.socket.recv()) == b"answer"
+
+
+@either_end_binds
+@simulated
+async def test_the_queue_of_a_dead_peer_goes_to_the_others(world, sender_binds):
+    sender, dead, alive = await farm(world, sender_binds)
+    alive.collect()
+    power_off(dead)
+    await sender.process.run(sender.socket.send_many([b"%-20000d" % number for number in range(1000)]))
+    await asyncio.sleep(6)
+    assert len(set(alive.numbers)) == len(alive.numbers) > 850
+    assert await sender.process.run(sender.socket.close(0)) == 1000 - len(alive.numbers)
+
+
+@either_end_binds
+@simulated
+async def test_a_pair_replaces_a_dead_peer(world, sender_binds):
+    lan = world.link()
+    sender, dead = await pair(hosts_on(world, lan), sender_binds, (covey.Pair, covey.Pair))
+    power_off(dead)
+    await sender.send(6)
+    heir = await End.start(world.host("heir", lan), covey.Pair, binds=not sender_binds)
+    await assert_resumes(sender, heir.collect())
+
+
+@either_end_binds
+@pytest.mark.parametrize("who", ["worker", "sender"])
+@pytest.mark.parametrize("seconds", [3, 20, 200])
+@simulated
+async def test_an_outage_that_ends_at_the_same_address_loses_nothing(world, seconds, who, sender_binds):
+    sender, first, second = await farm(world, sender_binds)
+    first.collect()
+    second.collect()
+    host = first.host if who == "worker" else sender.host
+    host.unplug()
+    await sender.send(seconds)
+    host.plug()
+    await asyncio.sleep(seconds + 10)
+    late = await sender.send(1)
+    assert sorted(first.numbers + second.numbers) == sender.numbers
+    assert len(set(late) & set(first.numbers)) == 5
+    assert not sender.has_disconnected
+
+
+@either_end_binds
+@simulated
+async def test_a_publisher_keeps_sending_to_a_peer_that_seems_dead(world, sender_binds):
+    sender, absent, _ = await farm(world, sender_binds, (covey.Pub, covey.Sub))
+    absent.collect().host.unplug()
+    await sender.send(10)
+    absent.host.plug()
+    await asyncio.sleep(20)
+    assert absent.numbers == sender.numbers
+
+
+@either_end_binds
+@simulated
+async def test_a_reader_catches_up_after_a_goodbye(world, sender_binds):
+    hosts = hosts_on(world, world.link())
+    sender = await End.start(hosts[0], covey.Push, binds=sender_binds)
+    receiver = await End.start(hosts[1], covey.Pull, binds=not sender_binds, rcvhwm=2)
+    await sender.send(3, size=50_000)
+    assert await sender.process.run(sender.socket.close(-1)) == 0
+    await sender.process.run(sender.process.node.__aexit__(None, None, None))
+    await asyncio.sleep(20)
+    receiver.collect()
+    await asyncio.sleep(30)
+    assert receiver.numbers == sender.numbers
+
+
+# -- peers that cannot be reached
+
+
+def warnings_in(caplog):
+    return [message for message in caplog.messages if NAME in message]
+
+
+@simulated
+async def test_a_socket_behind_nat_causes_one_warning(world, caplog):
+    await world.host("seed", world.backbone).start_node(gossip_bind=SEED)
+    hosts = [world.host(name, world.link(nat="cone")) for name in ("office", "plant")]
+    await pair(hosts, sender_binds=False, node={"seeds": "seed"})
+    await asyncio.sleep(12)
+    assert warnings_in(caplog)
+    await asyncio.sleep(120)
+    (warning,) = warnings_in(caplog)
+    assert "behind NAT" in warning
+
+
+@simulated
+async def test_a_blocked_port_causes_one_warning_and_gets_no_messages(world, caplog):
+    lan = world.link()
+    blocked = await End.start(world.host("blocked", lan), covey.Pull, binds=True)
+    ports = blocked.process.node._running.ports
+    allowed = (ports.port, ports.topics_port)
+    world.drop(
+        lambda packet, host: (
+            host is blocked.host and packet.protocol is TCP and packet.destination[1] not in allowed
+        )
+    )
+    sender = await End.start(world.host("sender", lan), covey.Push, binds=False)
+    await sender.send(1)
+    receiver = await End.start(world.host("receiver", lan), covey.Pull, binds=True)
+    receiver.collect()
+    await sender.send(60)
+    assert sorted(receiver.numbers) == sender.numbers
+    (warning,) = warnings_in(caplog)
+    assert blocked.host.address in warning
+    assert "firewall" in warning
+
+
+@pytest.mark.parametrize("fault", ["killed", "powered off", "moved"])
+@simulated
+async def test_other_faults_cause_no_such_warning(world, caplog, fault):
+    _, receiver = await pair(hosts_on(world, world.link()), sender_binds=False)
+    if fault == "killed":
+        receiver.process.kill()
+    elif fault == "moved":
+        receiver.host.interface.change_address()
+    else:
+        power_off(receiver)
+    await asyncio.sleep(60)
+    assert not warnings_in(caplog)
