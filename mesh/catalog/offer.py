@@ -476,7 +476,8 @@ class Offer:
         settings = self._settings
         offers = self._offers
         is_offered = self._is_running and self._serving is not None and self._serving.is_offered
-        if offers.is_closed or not (settings.advertise and self.is_healthy and is_offered):
+        is_up = is_offered and self.is_healthy and not offers.is_closed
+        if not (settings.advertise and is_up):
             return None
         interfaces = self._advertised_interfaces()
         if interfaces is None:
