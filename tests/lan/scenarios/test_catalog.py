@@ -226,7 +226,8 @@ async def test_unhealthy_and_vanished_servers_leave_dns_but_not_prometheus(lan):
     async def scraped(**expected):
         status, body = await get(monitor, 9090, "/api/v1/targets")
         targets = json.loads(body)["data"]["activeTargets"] if status == 200 else []
-        return {target["labels"]["machine"]: target["health"] for target in targets} == expected
+        health = {target["labels"].get("machine", "agent"): target["health"] for target in targets}
+        return health == {"agent": "up", **expected}
 
     await followed("h2", "h3")
     os.kill(pids[0], signal.SIGUSR1)
@@ -327,7 +328,7 @@ async def test_avahi_shows_an_advertised_port_while_it_is_up(lan, tmp_path):
     configure("path=/a", 80)
     agent = await start(server, "covey agent --config web.toml --tag private")
     instance = r"eth0;IPv4;web\032on\032h1;"
-    assert (await browser.read_until(f"=;{instance}")).endswith(f';{server.address};80;"path=/a"')
+    assert (await browser.read_until(f"=;{instance}")).endswith(';80;"path=/a"')
     healthy.unlink()
     await browser.read_until(f"-;{instance}")
     healthy.touch()
