@@ -25,7 +25,6 @@ from covey.unexpected import contained
 
 from .connections import Connections
 from .pipe import Limits, Pipe
-from .sending import BalancedSender
 
 _CHECK_INTERVAL = 0.5
 _BROKEN_AFTER = 2.0
@@ -219,7 +218,7 @@ class NamedPaths:
 
     def _update_rotation(self) -> None:
         """Skip the dead peers if another one lives. They then stay skipped until they recover."""
-        if not isinstance(self._socket, BalancedSender):
+        if not self._socket.sends_in_turn:
             return
         pipes = self._connections.pipes
         skipped = {pipe for pipe, path in self._paths.items() if path.is_skipped and pipe in pipes}

@@ -39,7 +39,7 @@ def _fast_path_peer(socket: Socket) -> tuple[Pipe, StreamLink] | None:
         return None
     pipe = next(iter(socket._pipes))
     link = pipe.link
-    if type(link) is not StreamLink or not link.is_plain:
+    if not isinstance(link, StreamLink) or not link.is_plain:
         return None
     if pipe.outbox or pipe.inbox or pipe.tags_messages:
         return None

@@ -84,6 +84,9 @@ class SocketType(SocketOptions):
     def pipe_interrupted(self, pipe: Pipe) -> None:
         """A connecting pipe lost a link that was ready, and will reconnect."""
 
+    def skip_pipes(self, skipped: frozenset[Pipe]) -> None:
+        """From now on, exactly these pipes get no messages that another one could take."""
+
     def pipe_closing(self, pipe: Pipe) -> None:
         """A pipe is about to be closed; it still has its counters and its unsent messages."""
 

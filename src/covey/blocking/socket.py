@@ -395,7 +395,7 @@ class BlockingSocket(Generic[S]):
         """Read what has arrived from the only peer; return whether the event loop has nothing else to do now."""
         loop = self.loop
         link = self.socket.only_link()
-        if type(link) is not StreamLink or loop.due <= monotonic():
+        if not isinstance(link, StreamLink) or loop.due <= monotonic():
             return False
         with loop:
             if link.direct_descriptor() != self._direct or link is not self._link:
@@ -463,7 +463,7 @@ class BlockingSocket(Generic[S]):
                 if ready := self.state & wanted:
                     return ready
                 link = self.socket.only_link()
-                if type(link) is not StreamLink or self.interruption is not None:
+                if not isinstance(link, StreamLink) or self.interruption is not None:
                     return None
                 if link.direct_descriptor() != self._direct or link is not self._link:
                     self._watch(link)
