@@ -242,15 +242,32 @@ def _encode_other(value: Any) -> object:
 
 
 def _encode_model(model: Any) -> bytes:
-    from .model_dumps import dump_pydantic  # A program without models starts faster without it.
+    kind: type = type(model)
+    return _model_encoder(kind)(model)
 
-    return _encode_fields(dump_pydantic(model))
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _model_encoder(kind: type) -> Callable[[Any], bytes]:
+    # A program without models starts faster without these modules.
+    from .model_dumps import dump_pydantic
+    from .plain_models import plain_serializer
+
+    serializer = plain_serializer(kind)
+
+    def encode(model: Any) -> bytes:
+        if serializer is not None:
+            fields = serializer(model)
+            if fields is not None:
+                return _pack_fields(fields)
+        return _encode_fields(dump_pydantic(model))
+
+    return encode
 
 
 def _encode_fields(fields: Any) -> bytes:
     # pydantic does not look into classes that it does not know, such as a `Struct`.
     marked = _mark_models(fields) if "pydantic.dataclasses" in sys.modules else fields
-    return msgspec.msgpack.encode(marked, enc_hook=_encode_field)
+    return _pack_fields(marked)
 
 
 def _encode_field(value: Any) -> object:
@@ -394,5 +411,6 @@ def _parse_record(text: bytes, kind: Any, refusal: InvalidValue) -> Any:
 
 
 _pack = msgspec.msgpack.Encoder(enc_hook=_encode_other).encode
+_pack_fields = msgspec.msgpack.Encoder(enc_hook=_encode_field).encode
 unpack = msgspec.msgpack.Decoder(ext_hook=from_extension).decode
 """Decodes MessagePack without an expected type."""
