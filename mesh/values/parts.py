@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import marshal
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
@@ -17,6 +18,9 @@ from .models import COLLECTIONS, PLAIN_TYPES, SCALAR_TYPES, is_pydantic
 _SEQUENCES = (*COLLECTIONS, deque)
 _CONTAINERS = (dict, *COLLECTIONS)
 _CONTAINER_SET = frozenset(_CONTAINERS)
+_BUILT_IN_TYPES = PLAIN_TYPES | _CONTAINER_SET
+_MANY_PARTS = 16
+"""Fewer parts are not given to `marshal`, because they may hold large buffers, which it would copy."""
 _MAX_SEARCH_DEPTH = 32
 """A value that is nested deeper may contain itself."""
 _CACHE_SIZE = 256
@@ -64,6 +68,13 @@ def may_hold_dataclass(value: Any) -> bool:
     for depth in range(_MAX_SEARCH_DEPTH):
         if PLAIN_TYPES.issuperset(map(type, level)):
             return False
+        if _BUILT_IN_TYPES.issuperset(map(type, level)):
+            if len(level) < _MANY_PARTS:
+                level = gc.get_referents(*level)
+                continue
+            if _is_built_in(level):
+                return False
+
         kinds = set(map(type, level))
         kinds_with_parts = set(filter(_has_parts, kinds))
         classes = kinds_with_parts - _CONTAINER_SET
@@ -79,6 +90,15 @@ def may_hold_dataclass(value: Any) -> bool:
             # The collector cannot list the fields of a `Struct` with `gc=False`.
             parents = [astuple(parent) if isinstance(parent, Struct) else parent for parent in parents]
         level = gc.get_referents(*parents)
+    return True
+
+
+def _is_built_in(parts: list[Any]) -> bool:
+    """Return whether values consist only of built-in types and buffers, which `marshal` finds out in C."""
+    try:
+        marshal.dumps(parts)
+    except ValueError:
+        return False
     return True
 
 
