@@ -27,8 +27,6 @@ _LARGE = 1 << 16
 """Arrays larger than this many bytes bypass the encoder, which would copy them."""
 _ALWAYS_COPIED = 8 << 10
 """Up to this many bytes, copying an array is faster than finding out whether it is aligned."""
-_MIN_PADDED = 2_000_000
-"""Arrays of this many bytes are padded. For smaller ones, the receiver's copy hardly matters."""
 _MAX_EMPTY_ITEMS = 1 << 20
 """Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
 _MAX_DIMENSIONS = 64
@@ -86,7 +84,7 @@ def _check_elements(dtype: Any) -> None:
 
 def _plain_header(dtype: Any, shape: tuple[int, ...]) -> bytes:
     name = dtype.str.encode()
-    if prod(shape) * dtype.itemsize >= _MIN_PADDED and dtype.alignment > 1 and dtype.kind in "iufc":
+    if prod(shape) * dtype.itemsize > _LARGE and dtype.alignment > 1 and dtype.kind in "iufc":
         # A name of 8 bytes aligns the elements in a message of their own, which saves each receiver a copy.
         order_and_kind = name[:2]
         item_size = name[2:]

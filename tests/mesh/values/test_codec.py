@@ -201,8 +201,8 @@ def test_subclasses_of_str_are_sent_as_text(text):
 
 
 @pytest.mark.parametrize("dtype", ["<u2", "<f4", ">f8", "<c16"])
-def test_a_frame_of_megabytes_is_aligned_without_a_copy(dtype):
-    array = numpy.arange(1_000_000).astype(dtype).reshape(1000, 1000)
+def test_a_large_frame_is_aligned_without_a_copy(dtype):
+    array = numpy.arange(40_000).astype(dtype).reshape(200, 200)
     encoding, data = encode_value(array)
     found = decode_value(encoding, data)
     assert (found.dtype.str, found.flags.aligned) == (dtype, True)
