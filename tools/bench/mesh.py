@@ -27,6 +27,8 @@ _STREAM = "bench/stream"
 _REQUEST = "bench/request"
 _REPLY = "bench/reply"
 _POLL_INTERVAL = 0.01
+_DELIVERIES_AHEAD = 20_000
+"""Several subscribers share one event loop. If the publisher ran further ahead, an iteration would outlast a round."""
 
 
 def _new_node(name: str, mesh: str, secret: str) -> Node:
@@ -100,7 +102,10 @@ async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: ProgressRep
         await node.wait_subscribed(_STREAM, spec.peers, timeout=60)
         publish = node.publish
         while True:
-            await publish(_STREAM, bytes(template))
+            for _ in range(_DELIVERIES_AHEAD // spec.peers):
+                await publish(_STREAM, bytes(template))
+            if spec.peers > 1:
+                await node.flush()
 
 
 def _subscribe_zenoh(spec: WorkerSpec, reporter: ProgressReporter) -> None:
