@@ -63,6 +63,8 @@ class Socket:
                 self.batch = self.raw.core.batch
         if LIBRARY != "libzmq":
             self.batch.min_burst_length = 0 if MODE == "batched" else sys.maxsize
+            if MODE == "plain":
+                self.batch.predictor = None
 
     def bind(self):
         return self.raw.bind("tcp://127.0.0.1:*") if LIBRARY == "blocking" else self._bind_zmq()

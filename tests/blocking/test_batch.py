@@ -94,7 +94,7 @@ def test_a_short_burst_is_not_batched(pair):
 def test_a_message_after_a_pause_is_not_batched(pair):
     push, _ = pair
     _open_batch(push)
-    blocking_until(lambda: not push._fast.batch._has_timer)
+    blocking_until(lambda: push._fast.batch._timer is None)
     push.send(b"alone")
     assert not push._fast.batch
 
@@ -182,3 +182,82 @@ def test_a_receiver_that_does_not_wait_gets_the_batch_of_another_thread():
         push.connect(pull.bind("inproc://results"))
         for _ in range(other.submit(_open_batch, push).result()):
             assert pull.recv_nowait() == b""
+
+
+class Cycles:
+    """Sends bursts by a clock that only the test advances. No timer writes their batches."""
+
+    def __init__(self, monkeypatch):
+        self.now = 1000.0
+        monkeypatch.setattr("covey.blocking.batch.monotonic", lambda: self.now)
+        monkeypatch.setattr("covey.blocking.socket.monotonic", lambda: self.now)
+        monkeypatch.setattr("covey.blocking.socket._LOOP_INTERVAL", 1e9)
+        monkeypatch.setattr("covey.blocking.batch.BATCH_TICK", 3600)
+        monkeypatch.setattr("covey.blocking.batch._last_wait.times", (0.0, 0.0))
+        self.sent = 0
+
+    def held_in(self, socket, length, gap=0.0):
+        """Send a burst after a pause, and return how many messages are held after each call."""
+        self.now += 0.1
+        held = []
+        with socket._fast.loop.lock:  # This keeps the helper out.
+            for _ in range(length):
+                socket.send(b"%d" % self.sent)
+                self.sent += 1
+                self.now += gap
+                held.append(len(socket._fast.batch))
+        return held
+
+
+@pytest.fixture
+def cycles(monkeypatch):
+    return Cycles(monkeypatch)
+
+
+@pytest.fixture(params=["Pub", "XPub", "Radio"])
+def publisher(request):
+    """A publisher and its subscriber."""
+    is_radio = request.param == "Radio"
+    with getattr(covey, request.param)() as sender, (covey.Dish if is_radio else covey.Sub)() as receiver:
+        (receiver.join if is_radio else receiver.subscribe)("")
+        receiver.connect(sender.bind("tcp://127.0.0.1:*"))
+        (sender.wait_joined if is_radio else sender.wait_subscribed)(timeout=60)
+        yield sender, receiver
+
+
+def test_a_regular_burst_is_batched_from_its_second_message_and_sent_by_its_last(
+    publisher, cycles, monkeypatch
+):
+    sender, receiver = publisher
+    for _ in range(4):
+        assert not any(cycles.held_in(sender, 40))
+    usual, longer, single = (cycles.held_in(sender, length) for length in (40, 60, 1))
+    monkeypatch.undo()
+    # The subscriber shares the loop, whose events may write a batch early.
+    assert [bool(count) for count in usual].count(True) > 30
+    assert (usual[0], usual[-1], single) == (0, 0, [0])
+    assert not any(longer[39:])
+    assert [int(receiver.recv(timeout=60)) for _ in range(cycles.sent)] == [*range(cycles.sent)]
+
+
+def test_a_slow_stream_that_follows_regular_bursts_is_soon_sent_at_once(cycles):
+    with covey.Pub() as sender:
+        for _ in range(6):
+            cycles.held_in(sender, 40)
+        assert not any(cycles.held_in(sender, 200, gap=0.0002)[100:])
+
+
+def test_regular_bursts_of_jobs_are_not_batched(pair, cycles):
+    push, _ = pair
+    for _ in range(8):
+        assert not any(cycles.held_in(push, 40))
+
+
+@pytest.mark.integration
+def test_the_end_of_an_unusually_short_burst_arrives_without_a_further_call(publisher):
+    sender, receiver = publisher
+    for length in [50] * 6 + [20]:
+        for _ in range(length):
+            sender.send(b"")
+        with ThreadPoolExecutor(1) as other:
+            other.submit(lambda length=length: [receiver.recv(timeout=60) for _ in range(length)]).result()

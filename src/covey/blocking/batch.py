@@ -1,8 +1,12 @@
-"""Collects the messages of a long burst on one socket, so that they share the loop's lock and their system calls.
+"""Collects the messages of a burst on one socket, so that they share the loop's lock and their system calls.
+
+A burst is batched once it is long. A publisher's burst is also batched from its second message on, if earlier ones let
+`bursts.py` predict its length.
 
 A batch is *open* while messages may join it without the lock. It is written, and thereby closed:
 
 - when a message does not fit, or the program makes another call on the socket;
+- with the last message of a predicted burst;
 - before the thread that opened it waits for any socket;
 - before the event loop handles an event, so that peers and subscriptions do not change while it is open;
 - by a timer, if the program does none of this.
@@ -10,6 +14,7 @@ A batch is *open* while messages may join it without the lock. It is written, an
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import os
 from collections.abc import Sequence
@@ -20,7 +25,7 @@ from typing import Any, Final
 from covey.internals import call_at_end_of_child
 from covey.native import native
 
-from .bursts import MAX_GAP
+from .bursts import MAX_GAP, BurstPredictor
 from .helper import BATCH_TICK, TICK, helper
 from .loop import Loop
 from .outlets import Outlet
@@ -38,6 +43,8 @@ _MIN_BURST_LENGTH: Final = 1000
 """Burst length from which messages are batched. Only then are further sends likely to write the batch."""
 _MIN_ASYNC_BURST_LENGTH: Final = 32
 """The same for `zmq.asyncio`, whose event loop writes the batch as soon as the program waits for anything."""
+_MIN_SAVED_WRITES: Final = 16
+"""A predicted burst is batched only if that saves this many writes, which cost as much as the batch's timer."""
 _MAX_BURST_LENGTH: Final = 8 * _MIN_BURST_LENGTH
 """The count stops here. Each gap halves it, so a burst survives a few gaps that the scheduler causes."""
 _WAIT_PER_MESSAGE: Final = 0.0005
@@ -70,6 +77,7 @@ class Batch(list[Any]):
         limit: the number of messages that the batch may have; 0 while it is closed.
         last_sent: the monotonic time at which the socket last sent a message or a batch.
         min_burst_length: the number of messages in a row after which the batch opens.
+        predictor: predicts the length of a publisher's bursts; None for other sockets.
     """
 
     __slots__ = (
@@ -78,14 +86,16 @@ class Batch(list[Any]):
         "_checked_length",
         "_free_bytes",
         "_has_large",
-        "_has_timer",
         "_max_size",
+        "_opened_at",
         "_outlet",
         "_thread",
+        "_timer",
         "last_sent",
         "limit",
         "loop",
         "min_burst_length",
+        "predictor",
         "small",
     )
 
@@ -99,11 +109,13 @@ class Batch(list[Any]):
         self._free_bytes = 0
         self._max_size = 0
         self._has_large = False
-        self._has_timer = False
+        self._timer: asyncio.TimerHandle | None = None
         self._thread = 0
         self.limit = 0
         self.small = 0
         self.min_burst_length = _MIN_BURST_LENGTH
+        self.predictor = BurstPredictor() if outlet.publishes else None
+        self._opened_at = 0.0
 
     # -- without the lock ---------------------------------------------------------------------------------
 
@@ -133,6 +145,28 @@ class Batch(list[Any]):
 
     def continues_burst(self, now: float, *, is_async: bool) -> bool:
         """Count a message that has not joined the batch, and return whether it should open the next one."""
+        is_long = self._continues_long_burst(now, is_async=is_async)
+        predictor = self.predictor
+        if predictor is None:
+            return is_long
+        if not self.limit:
+            _, wait_ended = _last_wait.times
+            if now - self.last_sent >= MAX_GAP or wait_ended > self.last_sent:
+                predictor.begin()
+                return False  # This may be a single message.
+        remaining = predictor.remaining - len(self)
+        if remaining <= 0:
+            return is_long
+        if not self.limit:
+            saved_writes = (remaining - 1) * max(1, self._outlet.peer_count)
+            return remaining > 1 and (is_long or saved_writes >= _MIN_SAVED_WRITES)
+        # Messages join without reading the clock, so a slow stream would otherwise confirm each prediction.
+        if now - self._opened_at > len(self) * MAX_GAP:
+            predictor.discount(len(self))
+            return False
+        return remaining > 1
+
+    def _continues_long_burst(self, now: float, *, is_async: bool) -> bool:
         if self.limit:
             return True
         gap = now - self.last_sent
@@ -170,14 +204,22 @@ class Batch(list[Any]):
         count, free_bytes, max_size = self._outlet.room()
         if count <= 1:
             return
-        if not self._has_timer:
+        if self._timer is None:
             self._start_timer()
+            # The loop must learn of the timer. If it ran later, it would write the batch with its first message.
+            self.loop.run_pending()
+            if self._timer is not None:
+                self.open()  # The peers may have changed.
+            return
         self._free_bytes = min(free_bytes, _MAX_BYTES)
         self._max_size = min(max_size, _MAX_SIZE)
         self.small = min(max_size, SMALL) if self._outlet.takes_single_frames else 0
         self._thread = _get_ident()
         # The message that fills the queues is sent alone, so that `can_send` holds while a batch is open.
         self.limit = min(count - 1, _MAX_MESSAGES)
+        if self.predictor is not None and self.predictor.remaining > 1:
+            self.limit = min(self.limit, self.predictor.remaining - 1)  # The last message goes to `finish`.
+            self._opened_at = monotonic()
         open_batches[id(self)] = self
         self.loop.batches[id(self)] = self.write
 
@@ -190,12 +232,21 @@ class Batch(list[Any]):
         finally:
             self._close()  # Until now, a receiver in another thread must be able to find the batch.
 
+    def finish(self, frames: Sequence[bytes]) -> bool:
+        """Write the open batch with one more message; return False if that must be sent in another way."""
+        self.limit += 1  # `open` has left room for one.
+        has_joined = self.add(frames)
+        self.write()
+        if not self:
+            self._stop_timer()
+        return has_joined
+
     def force(self, frames: Sequence[bytes]) -> None:
         """Send a message even if its queue is full, or keep it until there is a peer."""
         self.append(frames[0] if len(frames) == 1 else [*frames])
         self._has_large = True
         self.write()
-        if self and not self._has_timer:
+        if self and self._timer is None:
             self._start_timer()
 
     def _write_messages(self) -> None:
@@ -206,6 +257,8 @@ class Batch(list[Any]):
         if self:
             self._has_large = True
         self._burst_length = min(self._burst_length + len(messages), _MAX_BURST_LENGTH)
+        if self.predictor is not None:
+            self.predictor.count(len(messages))
         self.last_sent = monotonic()
 
     def _close(self) -> None:
@@ -215,8 +268,7 @@ class Batch(list[Any]):
 
     def _start_timer(self) -> None:
         loop = self.loop
-        self._has_timer = True
-        loop.call_later(BATCH_TICK, self._on_timer)
+        self._timer = loop.call_later(BATCH_TICK, self._on_timer)
         loop.bursts_running += 1
         loop.tick = BATCH_TICK
         if loop.is_check_pending and loop.descriptor >= 0:
@@ -231,9 +283,16 @@ class Batch(list[Any]):
             self.write()
         is_active = len(self) > 0 or monotonic() < self.last_sent + BATCH_TICK
         if is_active and not is_closed:
-            loop.call_later(BATCH_TICK, self._on_timer)
+            self._timer = loop.call_later(BATCH_TICK, self._on_timer)
+        else:
+            self._stop_timer()
+
+    def _stop_timer(self) -> None:
+        if self._timer is None:
             return
-        self._has_timer = False
+        loop = self.loop
+        self._timer.cancel()
+        self._timer = None
         loop.bursts_running -= 1
         if not loop.bursts_running:
             loop.tick = TICK

@@ -31,13 +31,31 @@ class BurstPredictor:
         self._length = 0
         self._predicted = 0
 
+    @property
+    def remaining(self) -> int:
+        """The calls that are still expected in this burst; 0 or less if there is no prediction, or it was too low."""
+        return self._predicted - self._length
+
+    def begin(self) -> None:
+        """End a burst, and predict the length of the next one."""
+        self._lengths.append(self._length)
+        usual = sorted(self._lengths)[1]  # The shortest may have been cut by the scheduler.
+        self._length = 0
+        self._predicted = usual if usual >= _MIN_PREDICTED else 0
+
+    def count(self, calls: int) -> None:
+        """Add calls to this burst."""
+        self._length += calls
+
+    def discount(self, calls: int) -> None:
+        """Leave calls out of this burst, because they were too far apart, and expect no further ones."""
+        self._length -= calls
+        self._predicted = self._length
+
     def note_call(self, now: float) -> bool:
         """Count a call, and return whether another one is likely to follow at once."""
         if now > self.continues_until:
-            self._lengths.append(self._length)
-            usual = sorted(self._lengths)[1]  # The shortest may have been cut by the scheduler.
-            self._length = 0
-            self._predicted = usual if usual >= _MIN_PREDICTED else 0
+            self.begin()
         self.continues_until = now + MAX_GAP
         length = self._length + 1
         self._length = length

@@ -28,16 +28,23 @@ class Outlet:
 
     Attributes:
         has_batches: whether the type can send batches at all.
+        publishes: whether its regular bursts are batched. Requests, replies and jobs must not wait for a prediction.
         takes_single_frames: whether the socket can send any single frame, so that `accepts` need not be asked.
         takes_any_frames: the same for several frames.
     """
 
     has_batches = False
+    publishes = False
     takes_single_frames = True
     takes_any_frames = True
 
     def __init__(self, socket: Any) -> None:
         self.socket = socket
+
+    @property
+    def peer_count(self) -> int:
+        """The number of the socket's peers."""
+        return len(self.socket._pipes)
 
     def send(self, frames: Sequence[bytes]) -> None:
         """Send one message without a batch, and without waiting."""
@@ -102,6 +109,7 @@ class _Topics(Outlet):
     """PUB and XPUB."""
 
     has_batches = True
+    publishes = True
 
     def send(self, frames: Sequence[bytes]) -> None:
         self.socket._distribute_without_run(as_message(frames))

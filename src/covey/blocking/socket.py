@@ -120,7 +120,7 @@ class BlockingSocket(Generic[S]):
         self.batch.last_sent = monotonic()  # The time that sending took is no gap in a burst.
 
     def _send_now(self, frames: Sequence[bytes], *, polls: bool, is_async: bool) -> None:
-        """Send a message after those of the batch. In a long burst, it begins the next batch instead."""
+        """Send a message after those of the batch. In a burst, it begins the next batch instead."""
         batch = self.batch
         loop = self.loop
         now = monotonic()
@@ -137,7 +137,8 @@ class BlockingSocket(Generic[S]):
                 if batch.add(frames):
                     return
             try:
-                self._send_alone(frames)
+                if not (batch.limit and batch.finish(frames)):
+                    self._send_alone(frames)
             finally:
                 self._run_loop_if_due(now)
 
@@ -148,6 +149,8 @@ class BlockingSocket(Generic[S]):
             if batch and not self.socket.closed:
                 raise WouldBlock("every peer's queue is full, or there is no peer")
         self._outlet.send(frames)
+        if batch.predictor is not None:
+            batch.predictor.count(1)
 
     def _send_later(self, frames: Sequence[bytes], timeout: float | None) -> None:
         """Wait for room, and send a message."""
