@@ -33,10 +33,12 @@ from tests.lan import Host, Lan
 from . import cases
 from .cases import CASES
 
-_BLOCKING_CASES = adapters.without_await(cases).CASES
+_blocking = adapters.without_await(cases)
+_BLOCKING_CASES = _blocking.CASES
 _PROGRAMS = ("pyzmq on libzmq", "pyzmq on covey", "`covey.blocking`", "covey with asyncio")
 _LIBZMQ, _BACKEND, _BLOCKING, _ASYNCIO = _PROGRAMS
 _SMOKE_COUNT = 200
+_WORKERS = "inproc://workers"
 
 
 def _adapter(program: str, case: cases.Case) -> Any:
@@ -53,6 +55,8 @@ def _open(adapter: Any, kind: str, *, is_limited: bool) -> Any:
     socket = adapter.open(kind) if is_limited else adapter.open_unlimited(kind)
     if kind == "sub":
         adapter.subscribe(socket, b"")
+    if kind == "xpub":
+        socket.xpub_verbose = True  # This tells how many subscribers have arrived.
     if kind == "xpub" and is_limited:
         socket.xpub_nodrop = True  # The round would otherwise wait for dropped messages.
     return socket
@@ -61,8 +65,8 @@ def _open(adapter: Any, kind: str, *, is_limited: bool) -> Any:
 def _run_peers(pipe: Connection, name: str, endpoints: list[str]) -> None:
     case = _BLOCKING_CASES[name]
     adapter = adapters.ZmqSockets()
-    sockets = [_open(adapter, kind, is_limited=False) for kind in case.peer_kinds]
-    for socket, endpoint in zip(sockets, endpoints, strict=True):
+    sockets = [_open(adapter, kind, is_limited=False) for kind in case.peer_kinds * case.peer_count]
+    for socket, endpoint in zip(sockets, endpoints * case.peer_count, strict=True):
         socket.connect(endpoint)
     if case.peer_kinds[0] == "xpub":
         sockets[0].recv()  # The subscription has arrived.
@@ -79,11 +83,19 @@ def _run_measured(pipe: Connection, program: str, name: str, options: argparse.N
     case = _BLOCKING_CASES[name]
     sockets = [_open(adapter, kind, is_limited=options.default_hwm) for kind in case.kinds]
     pipe.send([adapter.bind(socket, LOOPBACK) for socket in sockets])
+    if case.worker_count:
+        sockets.append(_open(adapter, "dealer", is_limited=options.default_hwm))
+        adapter.bind(sockets[-1], _WORKERS)
+    for _ in range(case.worker_count):
+        worker = _open(adapter, "rep", is_limited=options.default_hwm)
+        worker.connect(_WORKERS)
+        threading.Thread(target=_blocking.echo, args=([worker], sys.maxsize), daemon=True).start()
     if case.role is None:
         library = sys.modules["covey.blocking" if program == _BLOCKING else "zmq"]
         threading.Thread(target=library.proxy, args=sockets, daemon=True).start()
     elif case.kinds == ("xpub",):
-        sockets[0].recv()
+        for _ in range(case.peer_count):
+            sockets[0].recv()
     while True:
         count = pipe.recv()
         if case.role is not None:
@@ -96,10 +108,19 @@ async def _run_with_asyncio(
 ) -> None:
     sockets = [_open(adapter, kind, is_limited=options.default_hwm) for kind in case.kinds]
     pipe.send([await adapter.bind(socket, LOOPBACK) for socket in sockets])
+    if case.worker_count:
+        sockets.append(_open(adapter, "dealer", is_limited=options.default_hwm))
+        await adapter.bind(sockets[-1], _WORKERS)
+    workers = []
+    for _ in range(case.worker_count):
+        worker = _open(adapter, "rep", is_limited=options.default_hwm)
+        await worker.connect(_WORKERS)
+        workers.append(asyncio.create_task(cases.echo([worker], sys.maxsize)))
     if case.role is None:
         adapter.run_concurrently(covey.proxy, *sockets)
     elif case.kinds == ("xpub",):
-        await sockets[0].recv()
+        for _ in range(case.peer_count):
+            await sockets[0].recv()
     while True:
         count = await asyncio.to_thread(pipe.recv)
         if case.role is not None:

@@ -6,6 +6,7 @@ Blocking programs run this module without `async` and `await`, as those of `cove
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -13,6 +14,8 @@ from typing import Any
 MESSAGE = [b"topic", bytes(100)]
 IN_FLIGHT = 50
 """Requests that the client of a ROUTER sends ahead."""
+BURST = [[b"topic/%d" % number, bytes(100)] for number in range(100)]
+BURSTS_PER_SECOND = 20
 
 
 async def send(sockets: list[Any], count: int) -> None:
@@ -22,10 +25,20 @@ async def send(sockets: list[Any], count: int) -> None:
             await socket.send_multipart(MESSAGE)
 
 
-async def receive(sockets: list[Any], count: int) -> None:
+async def send_bursts(sockets: list[Any], count: int) -> None:
     (socket,) = sockets
-    for _ in range(count):
-        await socket.recv_multipart()
+    sleep = asyncio.sleep if asyncio.iscoroutinefunction(socket.send_multipart) else time.sleep
+    for _ in range(count // len(BURST)):
+        for message in BURST:
+            await socket.send_multipart(message)
+        await sleep(1 / BURSTS_PER_SECOND)
+
+
+async def receive(sockets: list[Any], count: int) -> None:
+    """Receive `count` messages from each socket."""
+    for socket in sockets:
+        for _ in range(count):
+            await socket.recv_multipart()
 
 
 async def echo(sockets: list[Any], count: int) -> None:
@@ -50,13 +63,19 @@ async def poll(sockets: list[Any], count: int) -> None:
             count -= 1
 
 
-def request_ahead(sockets: list[Any], count: int) -> None:
+def request_ahead(sockets: list[Any], count: int, message: list[bytes] = MESSAGE) -> None:
     (client,) = sockets
-    send(sockets, IN_FLIGHT)
+    for _ in range(IN_FLIGHT):
+        client.send_multipart(message)
     for _ in range(count - IN_FLIGHT):
-        assert client.recv_multipart() == MESSAGE
-        client.send_multipart(MESSAGE)
+        assert client.recv_multipart() == message
+        client.send_multipart(message)
     receive(sockets, IN_FLIGHT)
+
+
+def request_workers(sockets: list[Any], count: int) -> None:
+    """Send requests ahead, with the empty delimiter that a REP expects."""
+    request_ahead(sockets, count, [b"", *MESSAGE])
 
 
 def stream_through(sockets: list[Any], count: int) -> None:
@@ -76,7 +95,7 @@ def request_through(sockets: list[Any], count: int) -> None:
 
 @dataclass(frozen=True)
 class Case:
-    """A row of the table. Each measured socket has one peer, which is the socket at the same position."""
+    """A row of the table. The peer of a measured socket is the socket at the same position."""
 
     title: str
     count: int
@@ -87,10 +106,26 @@ class Case:
     peer_kinds: tuple[str, ...]
     peer_role: Callable[[list[Any], int], Any]
     uses_zmq_asyncio: bool = False
+    peer_count: int = 1
+    """How many such peers each measured socket has."""
+    worker_count: int = 0
+    """Threads or tasks of the measured process, which answer the requests of its proxy over `inproc://`."""
 
 
 CASES = {
     "pub": Case("PUB sends", 60_000, ("xpub",), send, ("sub",), receive),
+    **{
+        f"bursts-{peer_count}": Case(
+            f"PUB sends regular bursts to {peer_count} subscribers",
+            2000,
+            ("xpub",),
+            send_bursts,
+            ("sub",),
+            receive,
+            peer_count=peer_count,
+        )
+        for peer_count in (5, 50)
+    },
     "sub": Case("SUB receives", 60_000, ("sub",), receive, ("xpub",), send),
     "poller": Case("a `Poller` over two sockets", 30_000, ("pull", "pull"), poll, ("push", "push"), send),
     "router": Case(
@@ -126,5 +161,14 @@ CASES = {
         None,
         ("req", "rep"),
         request_through,
+    ),
+    "threads": Case(
+        "a server with four threads over `inproc://`",
+        5000,
+        ("router",),
+        None,
+        ("dealer",),
+        request_workers,
+        worker_count=4,
     ),
 }
