@@ -11,6 +11,7 @@ import pytest
 
 from covey.errors import NoRoute, StateError, UsageError
 from covey.messaging import Dealer, Pair, Pull, Push, Rep, Req, Router, Sub, XPub, XSub
+from covey.messaging.forwarding import End
 from covey.messaging.proxy import Proxy, proxy
 from covey.messaging.pubsub import Pub
 from tests.messaging.helpers import soon
@@ -380,3 +381,46 @@ async def test_a_proxy_refuses_two_sockets_that_only_receive() -> None:
     async with Pull() as front, Sub() as back:
         with pytest.raises(UsageError, match="cannot exchange messages"):
             await soon(proxy(front, back))
+
+
+@pytest.fixture
+def attempts(monkeypatch):
+    """The number of messages in each attempt of a proxy to send."""
+    lengths = []
+    send = End.send
+
+    def counting(end, messages):
+        lengths.append(len(messages))
+        return send(end, messages)
+
+    monkeypatch.setattr(End, "send", counting)
+    return lengths
+
+
+async def test_a_proxy_makes_no_attempts_while_the_peer_of_a_mandatory_router_is_full(attempts) -> None:
+    async with (
+        Pull() as front,
+        Router(router_mandatory=True, sndhwm=2, linger=0) as back,
+        Push() as source,
+        Dealer(routing_id=b"topic", rcvhwm=2) as worker,
+    ):
+        await join(source, front)
+        await join(worker, back)
+        await source.send_many(numbered(20))
+        async with forwarding(front, back):
+            await idle()
+            attempts.clear()
+            await idle()
+            assert not attempts
+            assert [int(await soon(worker.recv())) for _ in range(20)] == [*range(20)]
+
+
+async def test_a_proxy_makes_no_attempts_while_its_req_has_no_peer(attempts) -> None:
+    async with Pull() as front, Req() as back, Push() as source, Rep() as server:
+        await join(source, front)
+        await source.send(b"request")
+        async with forwarding(front, back):
+            await idle()
+            assert not attempts
+            await join(server, back)
+            assert await soon(server.recv()) == b"request"
