@@ -109,6 +109,13 @@ assert other.recv(1) == b"x" and "gevent" not in type(one).__module__
     subprocess.run([sys.executable, "-c", program], env=environment(), check=True)
 
 
+def test_each_thread_has_its_own_local_data():
+    data = internals.ThreadLocal()
+    data.owner = "main"
+    with ThreadPoolExecutor(1) as other:
+        assert (other.submit(vars, data).result(), vars(data)) == ({}, {"owner": "main"})
+
+
 def test_a_lock_knows_its_owner():
     lock = threading.RLock()
     is_held = internals.ownership_test(lock)
@@ -210,12 +217,13 @@ def private_names(tree):
                 pass
             case ast.Attribute(attr=name) if is_private(name) and ast.unparse(node).split(".")[0] in standard:
                 yield name
-            case ast.Call(func=ast.Name(id="native"), args=[ast.Constant(value=name), _]) if is_private(name):
-                yield name
+            case ast.Call(func=ast.Name(id="native"), args=arguments):
+                names = [argument.value for argument in arguments if isinstance(argument, ast.Constant)]
+                yield from filter(is_private, names)
 
 
 @pytest.mark.integration
 def test_no_other_module_uses_a_private_name():
     found = {name: {*private_names(ast.parse(path.read_bytes()))} for name, path in modules().items()}
-    assert {"_set_running_loop", "_signal", "_is_owned"} <= found.pop("covey.internals")
+    assert {"_set_running_loop", "_signal", "_local", "_is_owned"} <= found.pop("covey.internals")
     assert {name: used for name, used in found.items() if used} == {}

@@ -115,7 +115,10 @@ def socket_pair() -> tuple[Any, Any]:
     return native("_socket" if is_patched() else "socket", "socketpair")()  # type: ignore[no-any-return]
 
 
-# -- locks
+# -- threads and locks
+
+ThreadLocal: Final[Any] = native("_thread", "_local")
+"""The class behind `threading.local`. gevent replaces that name with a class whose data belongs to a greenlet."""
 
 
 def ownership_test(lock: Any) -> Callable[[], bool]:

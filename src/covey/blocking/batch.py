@@ -22,7 +22,7 @@ from functools import cache
 from time import monotonic
 from typing import Any, Final
 
-from covey.internals import call_at_end_of_child
+from covey.internals import ThreadLocal, call_at_end_of_child
 from covey.native import native
 
 from .bursts import MAX_GAP, BurstPredictor
@@ -55,7 +55,7 @@ _MAX_PAUSE: Final = 0.05
 _get_ident = native("_thread", "get_ident")
 
 
-class _LastWait(native("_thread", "_local")):  # type: ignore[misc]
+class _LastWait(ThreadLocal):  # type: ignore[misc]
     """When this thread last began and ceased to wait for a socket."""
 
     times = 0.0, 0.0
