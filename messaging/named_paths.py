@@ -76,6 +76,8 @@ class NamedPaths:
         meshes: the mesh of each name that the socket has bound.
     """
 
+    link_type = TrackedLink
+
     def __init__(self, connections: Connections) -> None:
         self.meshes: dict[str, MeshView] = {}
         self._connections = connections
@@ -93,8 +95,6 @@ class NamedPaths:
             connections.paths = cls(connections)
         return connections.paths
 
-    link_type = TrackedLink
-
     def is_skipped(self, pipe: Pipe) -> bool:
         """Return whether a pipe's peer is dead, or its connection is broken."""
         return pipe in self._paths and self._paths[pipe].is_skipped
@@ -105,7 +105,6 @@ class NamedPaths:
         """Watch a connection whose handshake is complete. The node knew its peer at `host` when it began."""
         link = pipe.link
         assert isinstance(link, TrackedLink)
-        link.counts_silence = self._socket.sends_in_turn
         self._paths[pipe] = _Path(link, mesh, nodes, host)
         loop = asyncio.get_running_loop()
         loop.call_soon(self._opened, pipe)
@@ -196,6 +195,8 @@ class NamedPaths:
         state = path.state()
         is_alive = state is NodeState.ALIVE
         is_silent = link.is_silent
+        # The first message after a pause looks unanswered too, so closing counts only a silence that has lasted.
+        link.counts_silence = is_silent and self._socket.sends_in_turn
         has_moved = is_alive and (pipe.connecting or is_silent) and path.has_moved()
         is_broken = has_moved and is_silent
         path.is_dead = state is NodeState.DEAD

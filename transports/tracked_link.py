@@ -16,7 +16,7 @@ from .zmtp.sealed import Buffers
 _TRIM_INTERVAL = 256
 """Batches after which those that the remote host has acknowledged are forgotten."""
 _MIN_SILENCE = 1.0
-"""Seconds without an outstanding acknowledgement arriving, after which the remote host counts as silent."""
+"""Seconds since the last acknowledgement after which the remote host counts as silent, if it owes one."""
 _PROBE_SLACK = 120
 """Further seconds of unanswered probes before the kernel gives up. Linux allows at most 127 probes."""
 

@@ -202,6 +202,44 @@ async def test_a_subscriber_reconnects_when_its_router_has_a_new_address(world):
     await assert_resumes(publisher, subscriber.collect())
 
 
+@either_end_binds
+@pytest.mark.parametrize("node", [{}, {"interface": "eth0"}])
+@simulated
+async def test_sockets_on_one_machine_follow_its_move(world, node, sender_binds):
+    host = world.host("only", world.link())
+    sender, receiver = await pair([host, host], sender_binds, node=node)
+    host.interface.change_address()
+    await assert_resumes(sender, receiver.collect())
+
+
+@either_end_binds
+@pytest.mark.parametrize("mover", [0, 1])
+@simulated
+async def test_a_connection_follows_a_move_to_another_site(world, mover, sender_binds):
+    await world.host("seed", world.backbone).start_node(gossip_bind=SEED)
+    hosts = [world.host(name, world.link(routed=True)) for name in ("sender", "receiver")]
+    sender, receiver = await pair(hosts, sender_binds, node={"seeds": "seed"})
+    receiver.collect()
+    hosts[mover].interface.change_address(link=world.link(routed=True))
+    await sender.send(5)
+    await assert_resumes(sender, receiver)
+
+
+@either_end_binds
+@pytest.mark.parametrize("mover", [0, 1])
+@simulated
+async def test_all_workers_get_tasks_again_after_a_move(world, mover, sender_binds):
+    ends = await farm(world, sender_binds)
+    sender, first, second = ends
+    first.collect()
+    second.collect()
+    ends[mover].host.interface.change_address()
+    await sender.send(12)
+    late = await sender.send(2)
+    assert len(set(late) & set(first.numbers)) == len(set(late) & set(second.numbers)) == 10
+    assert sender.dropped == len(sender.numbers) - len(first.numbers) - len(second.numbers)
+
+
 # -- deaths and outages
 
 
@@ -303,6 +341,17 @@ async def test_a_reader_catches_up_after_a_goodbye(world, sender_binds):
     assert receiver.numbers == sender.numbers
 
 
+@either_end_binds
+@simulated
+async def test_a_message_on_its_way_to_a_living_peer_does_not_count_as_dropped(world, sender_binds):
+    sender, receiver = await pair(hosts_on(world, world.link(latency=0.02)), sender_binds, tcp_keepalive=0)
+    receiver.collect()
+    await sender.process.run(sender.socket.send(b"1"))
+    assert await sender.process.run(sender.socket.close(0)) == 0
+    await asyncio.sleep(1)
+    assert receiver.numbers == [1]
+
+
 # -- peers that cannot be reached
 
 
@@ -356,3 +405,11 @@ async def test_other_faults_cause_no_such_warning(world, caplog, fault):
         power_off(receiver)
     await asyncio.sleep(60)
     assert not warnings_in(caplog)
+
+
+@simulated
+async def test_a_node_without_a_tcp_address_causes_one_warning(world, monkeypatch, caplog):
+    monkeypatch.setattr("covey.mesh.socket_view._host_in", lambda _endpoint: "")
+    await pair(hosts_on(world, world.link()), sender_binds=False)
+    await asyncio.sleep(30)
+    assert len(warnings_in(caplog)) == 1
