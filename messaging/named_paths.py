@@ -142,6 +142,7 @@ class NamedPaths:
             return
         self._abort(former, _REPLACED, heir=pipe)
         pipe.missed += former.missed
+        self._socket.pipe_replaced(former, pipe)
 
     def close_dead(self, heir: Pipe | None = None) -> None:
         """Close the connections to dead peers, for a socket that has room for only one peer."""
@@ -197,7 +198,8 @@ class NamedPaths:
         is_silent = link.is_silent
         # The first message after a pause looks unanswered too, so closing counts only a silence that has lasted.
         link.counts_silence = is_silent and self._socket.sends_in_turn
-        has_moved = is_alive and (pipe.connecting or is_silent) and path.has_moved()
+        needs_addresses = pipe.connecting or is_silent  # Looking up the route costs several system calls.
+        has_moved = is_alive and needs_addresses and path.has_moved()
         is_broken = has_moved and is_silent
         path.is_dead = state is NodeState.DEAD
         # After an outage, TCP may take as long again to resume.

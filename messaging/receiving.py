@@ -350,6 +350,13 @@ class Receiver(Socket, Generic[Item]):
         if self._readers:
             self._readers.wake(len(pipe.inbox))
 
+    def pipe_replaced(self, former: Pipe, pipe: Pipe) -> None:
+        """Pass the inbox on, because fair queuing would mix the peer's old and new messages."""
+        if former in self._readable:
+            self._readable[self._readable.index(former)] = pipe
+            pipe.inbox, former.inbox = former.inbox, pipe.inbox
+            pipe.uncounted = former.uncounted
+
     def socket_closed(self, error: SocketClosed) -> None:
         """Raise `error` in all calls waiting for a message."""
         super().socket_closed(error)

@@ -93,6 +93,9 @@ class SocketType(SocketOptions):
     def pipe_detached(self, pipe: Pipe) -> None:
         """A pipe was removed."""
 
+    def pipe_replaced(self, former: Pipe, pipe: Pipe) -> None:
+        """The peer of a pipe that was just removed has reconnected; its new pipe has received nothing yet."""
+
     def socket_closed(self, error: SocketClosed) -> None:
         """Raise `error` in all calls waiting in the socket type's own queues."""
 

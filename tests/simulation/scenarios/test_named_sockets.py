@@ -163,13 +163,14 @@ async def test_a_connection_leaves_a_network_that_fails(world, unplugged, sender
 
 @either_end_binds
 @simulated
-async def test_a_move_loses_nothing_that_waits_for_a_slow_reader(world, sender_binds):
+async def test_a_move_keeps_what_waits_for_a_slow_reader_and_its_order(world, sender_binds):
     hosts = hosts_on(world, world.link())
     sender = await End.start(hosts[0], covey.Push, binds=sender_binds)
     receiver = await End.start(hosts[1], covey.Pull, binds=not sender_binds, rcvhwm=2)
     await sender.send(5)
     hosts[1].interface.change_address()
     await asyncio.sleep(12)
+    await sender.send(1)
     await assert_resumes(sender, receiver.collect())
     assert not sender.dropped
 
@@ -183,7 +184,7 @@ async def test_a_working_connection_stays_when_the_nodes_find_a_better_path(worl
     await sender.send(10, size=50_000)
     for host in hosts:
         host.add_interface(cable)
-    await sender.send(30, size=50_000)  # The reader stalls once it has a thousand messages.
+    await sender.send(30, size=50_000)
     await asyncio.sleep(30)
     assert hosts[1].interfaces[1].address in sender.process.node.peers()[0].endpoint
     await assert_resumes(sender, receiver.collect())
