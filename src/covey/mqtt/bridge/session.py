@@ -324,9 +324,9 @@ class Session:
         if not is_writable or state.stored.is_pending(topic):
             return
         value = state.kept.newest(topic)
-        if value is None and topic in state.successors.pending:  # A broker of the mesh may still adopt it.
-            return
         deletion = state.held_deletions.pop(topic, None)
+        if value is None and deletion is None and topic in state.successors.pending:
+            return  # A broker of the mesh may still adopt the value.
         mark = self._retained.get(topic)
         if self._is_obsolete(topic):
             self._clear(topic)
