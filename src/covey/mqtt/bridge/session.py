@@ -486,7 +486,8 @@ class Session:
         content = hash((message.payload, batch.properties))
         imported = Imported(content, batch.expires, time.monotonic(), self._is_starting)
         known = state.imported.get(topic)
-        if message.retain and self._is_starting and known is not None and known.is_repeated_by(imported):
+        is_unchanged = known is not None and known.is_repeated_by(imported)
+        if message.retain and self._is_starting and is_unchanged:
             # With a new date, it would replace what the mesh has got during the outage.
             self._confirmed.add(topic)
             return
