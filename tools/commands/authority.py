@@ -20,6 +20,7 @@ from covey.security.trust.issuer_folder import SIGNING_KEY_FILE
 from covey.security.trust.membership import MEMBERSHIP_TITLE
 from covey.security.trust.registry import CLOCK_SKEW
 from covey.system.file_names import file_name
+from covey.system.shell import shell_command
 from covey.tools import nodes
 from covey.tools.advice import printable
 from covey.tools.certificates import (
@@ -174,6 +175,16 @@ def _member_to_renew(issuer: Issuer, member: str) -> Certificate:
     return (remaining or found)[0]  # The authority refuses a revoked key, and says what to do.
 
 
+def _warn_of_earlier_passwords(guests: list[Certificate]) -> None:
+    for guest in guests:
+        fingerprint = certificate_fields(guest)["fingerprint"]
+        write_notice(
+            f"an earlier password of {printable(guest.name)} stays valid, with its permissions, at each broker "
+            "that has its old file; unless you still need it, "
+            f"revoke it: {shell_command('covey', 'authority', 'revoke', fingerprint)}"
+        )
+
+
 def _certify_guest(issuer: Issuer, certificate: Certificate, output: str | None, now: int) -> str:
     """Sign and write a guest's certificate; return its path."""
     target = output or file_name(certificate.name + GUEST_SUFFIX)
@@ -234,9 +245,11 @@ def admit(
             issuer.mesh, name, os.urandom(8), *dates, *keys, ("guest",), permissions_of(given)
         )
         target = _certify_guest(issuer, certificate, output, now)
+        namesakes = issuer.members_with_same_name(certificate)
     fields = {**certificate_fields(certificate), "certificate": target}
     if password:
         fields["password"] = password
+        _warn_of_earlier_passwords([earlier for earlier in namesakes if issuer.is_guest(earlier)])
     if as_json:
         write_json(fields)
         return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import shlex
 import shutil
 import time
 from pathlib import Path
@@ -203,3 +204,13 @@ def test_a_list_that_reaches_nobody_is_reported(covey: Covey, lab: Path, loopbac
     options = ["--authority", "m", "--mesh", "lab", "--interface", loopback, "--wait", "0.1"]
     done = covey("authority", "publish", str(lab / "revocations"), *options, status=1)
     assert "no member was reached" in done.errors
+
+
+def test_admitting_a_client_again_says_how_to_end_its_earlier_password(covey: Covey, lab: Path) -> None:
+    first, second = (
+        covey("authority", "admit", "--mqtt", "thermo", "-o", name) for name in ("a.guest", "b.guest")
+    )
+    assert "stays valid" not in first.errors
+    assert "stays valid" in second.errors
+    covey(*shlex.split(second.errors.partition("revoke it: covey ")[2].splitlines()[0]))
+    assert states(covey) == ["revoked", "valid"]
