@@ -286,7 +286,7 @@ class Zone:
             await self._announce(self._info(service))
             if await self._wins_conflict(service):
                 return
-        renamed = await self._register(requested)
+        renamed = await self._register(replace(requested, properties=service.properties))
         _log.warning(
             "the mDNS name %r is taken on this network, so the service is now called %r",
             service.name,
@@ -340,9 +340,10 @@ class Zone:
 
     async def announce_properties(self, properties: Mapping[str, bytes]) -> None:
         """Replace the properties of the registered service."""
-        if self.service is not None:
-            self.service = replace(self.service, properties=properties)
-            await self._announce(self._info(self.service))
+        async with self._lock:
+            if self.service is not None:
+                self.service = replace(self.service, properties=properties)
+                await self._announce(self._info(self.service))
 
     async def _announce(self, info: AsyncServiceInfo) -> None:
         """Update a registered service, and wait until its announcements have been sent."""
