@@ -3,7 +3,8 @@
     python -m benchmarks.commands [--rounds 15]
 
 The floor is a Python program that only imports asyncio, msgspec and the cryptography libraries. Rounds alternate
-between the commands, and the table has their medians.
+between the commands, and the table has their medians. Two short programs follow, each with its counterpart: a node that
+publishes once, next to an unencrypted zenoh peer, and one request on a blocking REQ socket, next to pyzmq.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import ExitStack
 from statistics import median
 
 from covey import Secret
@@ -39,6 +41,43 @@ async def main():
 
 asyncio.run(main())
 """
+_PEER_SERVER = """
+import zenoh, zmq
+
+session = zenoh.open(zenoh.Config())
+inbox = session.declare_subscriber("inbox", lambda sample: None)
+replier = zmq.Context().socket(zmq.REP)
+replier.bind("tcp://*:5555")
+print("ready", flush=True)
+while True:
+    replier.send(replier.recv())
+"""
+_PROGRAMS = {
+    "publish once": """
+import covey.blocking as covey
+with covey.Node.from_environment() as node:
+    node.publish("inbox", 1)
+""",
+    "publish once, zenoh": """
+import zenoh
+with zenoh.open(zenoh.Config()) as session:
+    session.put("inbox", "1")
+""",
+    "one request": """
+import sys, covey.blocking as covey
+with covey.Req() as requester:
+    requester.connect(sys.argv[1])
+    requester.send(b"1")
+    requester.recv()
+""",
+    "one request, pyzmq": """
+import sys, zmq
+with zmq.Context() as context, context.socket(zmq.REQ) as requester:
+    requester.connect(sys.argv[1])
+    requester.send(b"1")
+    requester.recv()
+""",
+}
 _COMMANDS = ("pub inbox 1", "get state", "call echo 1", "find web", "peers")
 _SETTLING_TIME = 3.0
 
@@ -56,24 +95,30 @@ def _measure(host: Host, arguments: list[str]) -> tuple[float, float]:
         return _children_cpu_time() - used, time.monotonic() - started
 
 
+def _serve(host: Host, program: str, stack: ExitStack) -> None:
+    """Start a server that runs until the stack is closed, and wait until it is ready."""
+    command = host.command([sys.executable, "-c", program])
+    server = stack.enter_context(subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE))
+    stack.callback(server.kill)
+    assert server.stdout is not None
+    server.stdout.readline()
+
+
 def main() -> None:
     """Print a row for the floor, and one for each command."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--rounds", type=int, default=15, help="default: %(default)s")
     count = max(1, parser.parse_args().rounds)
     programs = {"floor": ["-c", _FLOOR]} | {words: ["-m", "covey", *words.split()] for words in _COMMANDS}
-    with Lan(2) as lan, tempfile.TemporaryDirectory() as folder:
+    with Lan(2) as lan, tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         Secret.generate().save(secret := f"{folder}/secret")
         os.environ.update(COVEY_MESH="commands", COVEY_SECRET_FILE=secret, COVEY_STATE_DIR=folder)
-        command = lan.hosts[0].command([sys.executable, "-c", _SERVER])
-        with subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE) as server:
-            try:
-                assert server.stdout is not None
-                server.stdout.readline()
-                time.sleep(_SETTLING_TIME)
-                rounds = [[_measure(lan.hosts[1], one) for one in programs.values()] for _ in range(count)]
-            finally:
-                server.kill()
+        server, client = lan.hosts
+        programs |= {name: ["-c", code, f"tcp://{server.address}:5555"] for name, code in _PROGRAMS.items()}
+        _serve(server, _SERVER, stack)
+        _serve(server, _PEER_SERVER, stack)
+        time.sleep(_SETTLING_TIME)
+        rounds = [[_measure(client, one) for one in programs.values()] for _ in range(count)]
     print("| command | CPU time | times the floor | duration |\n| --- | ---: | ---: | ---: |")
     for index, name in enumerate(programs):
         cpu, duration = map(median, zip(*(row[index] for row in rounds), strict=True))

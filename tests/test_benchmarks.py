@@ -38,6 +38,16 @@ def test_the_traffic_benchmark_runs_every_program() -> None:
     assert [sum("(" in cell for cell in row) for row in rows] == [5, 5]
 
 
+@pytest.mark.slow
+@pytest.mark.lan
+@pytest.mark.needs("zenoh")
+def test_the_traffic_benchmark_runs_on_one_machine() -> None:
+    rows = table_of("traffic", "6-MB-4", "--one-machine", "--smoke", "--rounds=1", "--programs=covey,zenoh")[
+        2:
+    ]
+    assert [(row[0], "(" in row[2]) for row in rows] == [("6-MB-4", True)]
+
+
 @pytest.mark.lan
 @pytest.mark.needs("zmq")
 def test_the_benchmark_of_patterns_runs_every_case() -> None:
@@ -61,9 +71,12 @@ def test_the_fan_out_benchmark_applies_its_faults() -> None:
 
 
 @pytest.mark.lan
+@pytest.mark.needs("zenoh")
+@pytest.mark.needs("zmq")
 def test_the_benchmark_of_commands_runs_each_one() -> None:
     rows = table_of("commands", "--rounds=1")[2:]
-    assert [row[0].split()[0] for row in rows] == ["floor", "pub", "get", "call", "find", "peers"]
+    commands = ["floor", "pub", "get", "call", "find", "peers"]
+    assert [row[0].split()[0] for row in rows] == [*commands, "publish", "publish", "one", "one"]
 
 
 @pytest.mark.slow

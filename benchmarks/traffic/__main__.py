@@ -4,7 +4,8 @@
 
 Each figure is the CPU time of sender, receivers and any broker per message or call, in microseconds, with all threads
 and the kernel. In brackets is its ratio to the first program in the same round, so above 1 the first program wins.
-Both are medians. All programs encrypt, and all use MessagePack for values; the others send arrays without a shape.
+Both are medians. All programs encrypt, and all use MessagePack for values. The others send arrays without a shape, and
+pydantic models as JSON. With `--one-machine`, all processes share a host and its memory, and only covey encrypts.
 Only covey divides the cases `N-subscriptions` among that many disjoint subscriptions; compare those rows.
 """
 
@@ -27,9 +28,9 @@ from typing import Any
 from benchmarks.fan_out.workers import Worker, cpu_time_of
 
 from covey.mqtt.tls import own_certificate
-from tests.lan import Lan
+from tests.lan import Host, Lan
 
-from .cases import CASES, Answers, Calls, Stream, shortened
+from .cases import CASES, LARGE_CASES, Answers, Calls, Stream, shortened
 from .programs import NATS_PORT, PROGRAMS, Program, Site
 
 
@@ -95,10 +96,15 @@ async def _receive(pipe: Connection, program: Program, acks: int) -> None:
                 await program.receive(case, int if case.rate else lambda: os.write(acks, b"."))
 
 
+def _hosts(lan: Lan, *, is_one_machine: bool) -> list[Host]:
+    """Return the hosts of the sender, the broker and the receivers."""
+    return [lan.hosts[0] if is_one_machine else host for host in lan.hosts]
+
+
 def _start(name: str, site: Site, lan: Lan, stack: ExitStack) -> Callable[[str], float]:
     """Start a program's processes, and return a function that measures a case."""
     program, acks, pids, workers = PROGRAMS[name](site), os.pipe(), [], []
-    sender, broker, *receivers = lan.hosts
+    sender, broker, *receivers = _hosts(lan, is_one_machine=site.is_one_machine)
     if name == "nats":
         options = [
             "--port",
@@ -113,6 +119,7 @@ def _start(name: str, site: Site, lan: Lan, stack: ExitStack) -> Callable[[str],
         pids.append(broker.popen(["nats-server", "--tls", *options]).pid)
         broker.shell(f"until ss -Hltn sport = {NATS_PORT} | grep -q .; do sleep 0.05; done")
     for host, main, ack in (*((host, _receive, acks[1]) for host in receivers), (sender, _send, acks[0])):
+        program.number = len(workers)
         workers.append(worker := Worker(host, _run, main, program, ack))
         stack.callback(worker.kill)
         pids.append(worker.pid)
@@ -131,15 +138,17 @@ def _start(name: str, site: Site, lan: Lan, stack: ExitStack) -> Callable[[str],
     return measure
 
 
-def _compare(names: list[str], cases: list[str], round_count: int) -> None:
+def _compare(names: list[str], cases: list[str], round_count: int, *, is_one_machine: bool) -> None:
     """Print a row for each of the cases, which have the same number of receivers."""
     with (
         Lan(2 + CASES[cases[0]].receivers) as lan,
         tempfile.TemporaryDirectory() as folder,
         ExitStack() as stack,
     ):
-        addresses = [host.address for host in lan.hosts[1:]]
-        site = Site(Path(folder), addresses[1:], addresses[0], *own_certificate(folder, addresses))
+        addresses = [host.address for host in _hosts(lan, is_one_machine=is_one_machine)[1:]]
+        site = Site(
+            Path(folder), addresses[1:], addresses[0], *own_certificate(folder, addresses), is_one_machine
+        )
         programs = [_start(name, site, lan, stack) for name in names]
         for case in cases:
             _warm_up, *rounds = ([measure(case) for measure in programs] for _ in range(1 + round_count))
@@ -153,7 +162,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("cases", nargs="*", metavar="CASE", help=f"default: all of {', '.join(CASES)}")
+    parser.add_argument(
+        "cases",
+        nargs="*",
+        metavar="CASE",
+        help=f"default: all of {', '.join(CASES)}; there are also {', '.join(LARGE_CASES)}",
+    )
     parser.add_argument(
         "--programs", default="covey,zenoh,zenoh-asyncio,nats", help=f"of {', '.join(PROGRAMS)}"
     )
@@ -161,13 +175,15 @@ def main() -> None:
     parser.add_argument(
         "--smoke", action="store_true", help="send little, only to check that the programs run"
     )
+    parser.add_argument("--one-machine", action="store_true", help="run all processes on one host")
     arguments = parser.parse_args()
+    cases = arguments.cases or [*CASES]
+    CASES.update(LARGE_CASES)
     if arguments.smoke:
         CASES.update({name: shortened(case) for name, case in CASES.items()})
     names = arguments.programs.split(",")
     if unknown := {*arguments.cases} - {*CASES} | {*names} - {*PROGRAMS}:
         parser.error(f"unknown case or program: {', '.join(sorted(unknown))}")
-    cases = arguments.cases or [*CASES]
     print("| case |", " | ".join(names), "|\n|", "--- | " * len(names) + "--- |")
     try:
         for receivers in sorted({CASES[case].receivers for case in cases}):
@@ -175,6 +191,7 @@ def main() -> None:
                 names,
                 [case for case in cases if CASES[case].receivers == receivers],
                 max(1, arguments.rounds),
+                is_one_machine=arguments.one_machine,
             )
     except ImportError as error:
         parser.error(f"{error}; run `pip install --group interop`, or choose others with --programs")

@@ -5,10 +5,14 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
 from typing import Any, NamedTuple
+from uuid import UUID, uuid4
 
 import msgspec
 import numpy
+import pydantic
 
 
 @dataclass
@@ -22,12 +26,30 @@ class Reading:
     is_valid: bool
 
 
+class Line(pydantic.BaseModel):
+    """A part of an order."""
+
+    item: str
+    count: int
+    price: Decimal
+
+
+class Order(pydantic.BaseModel):
+    """A typical nested model."""
+
+    id: UUID
+    placed: datetime
+    lines: list[Line]
+
+
 class Payload(NamedTuple):
     """A kind of value. `make` gets the message's number. covey is given the values themselves."""
 
     make: Callable[[int], Any]
     encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
     decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder().decode
+    prefix: str = "any/"
+    """That of its topics, which tells covey's receiver the type of the values."""
 
 
 def _bytes(sizes: list[int]) -> Payload:
@@ -49,7 +71,13 @@ DICT = Payload(
 DATACLASS = Payload(
     lambda n: Reading(n, 48.2, 3.5, _MODES[n % 3], is_valid=True),
     decode=msgspec.msgpack.Decoder(Reading).decode,
+    prefix="typed/",
 )
+_LINES = [Line(item="tea", count=count, price=Decimal("4.20")) for count in range(5)]
+_ORDER = Order(id=uuid4(), placed=datetime.now(UTC), lines=_LINES)
+MODEL = Payload(lambda _: _ORDER, Order.__pydantic_serializer__.to_json, Order.model_validate_json, "model/")
+TYPES = {"any/": Any, DATACLASS.prefix: Reading, MODEL.prefix: Order}
+"""The type of the values, by the prefix of their topics."""
 
 
 class Stream(NamedTuple):
@@ -81,7 +109,7 @@ class Stream(NamedTuple):
         if self.split:
             prefixes = self.split_prefixes()
             return [f"{prefixes[n % self.split]}cell/{n}" for n in range(self.topics)]
-        return [f"{'typed' if self.payload is DATACLASS else 'any'}/cell/{n}" for n in range(self.topics)]
+        return [f"{self.payload.prefix}cell/{n}" for n in range(self.topics)]
 
 
 class Calls(NamedTuple):
@@ -92,6 +120,8 @@ class Calls(NamedTuple):
     is_map: bool = False
     """Whether one caller makes all calls. Otherwise, each call in flight has a caller: a task, or a thread."""
     receivers: int = 1
+    pause: float = 0
+    """Seconds between the calls of a caller."""
 
 
 class Answers(NamedTuple):
@@ -106,6 +136,7 @@ CASES: dict[str, Stream | Calls | Answers] = {
     "varying-bytes": Stream(_bytes(random.Random(0).choices(range(20, 1000), k=500)), 10, 2000),
     "dict": Stream(DICT, 10, 2000),
     "dataclass": Stream(DATACLASS, 10, 2000),
+    "model": Stream(MODEL, 10, 500),
     "100-topics": Stream(DICT, 10, 2000, topics=100),
     "100-topics-8": Stream(DICT, 10, 2000, topics=100, receivers=8),
     "100-topics-keep": Stream(DICT, 10, 2000, topics=100, keep=True),
@@ -119,10 +150,16 @@ CASES: dict[str, Stream | Calls | Answers] = {
     "16-KiB": Stream(_bytes([16 << 10]), 10, 200),
     "frame-30Hz": Stream(_array((480, 640, 3), "u1"), 15, 1, rate=30),
     "call": Calls(300, 1),
+    "call-5Hz": Calls(15, 1, pause=0.2),
     "call-32": Calls(1600, 32),
     "map": Calls(1600, 16, is_map=True),
     "stream": Answers(20_000),
 }
+LARGE_CASES = {
+    "6-MB": Stream(_array((1080, 1920, 3), "u1"), 30, 1, rate=30),
+    "6-MB-4": Stream(_array((1080, 1920, 3), "u1"), 30, 1, rate=30, receivers=4),
+}
+"""These are meant for `--one-machine`. They exceed the size limit of NATS."""
 SPLIT_PREFIXES = [
     prefix for case in CASES.values() if isinstance(case, Stream) for prefix in case.split_prefixes()
 ]
@@ -132,4 +169,4 @@ def shortened(case: Stream | Calls | Answers) -> Stream | Calls | Answers:
     """Return a case that is too short for a measurement, but takes the same steps."""
     if isinstance(case, Stream):
         return case._replace(bursts=2)
-    return case._replace(count=case.count // 10)
+    return case._replace(count=max(2, case.count // 10))

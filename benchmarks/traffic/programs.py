@@ -24,9 +24,10 @@ from covey.mesh import preload
 from covey.mqtt.tls import client_context
 from tests.mesh.key_helpers import CertificateAuthority
 
-from .cases import DATACLASS, DICT, SPLIT_PREFIXES, Calls, Reading, Stream
+from .cases import DICT, SPLIT_PREFIXES, TYPES, Calls, Stream
 
 NATS_PORT = 4222
+_PREFIXES = [*TYPES, *SPLIT_PREFIXES]
 
 
 class Site(NamedTuple):
@@ -37,6 +38,7 @@ class Site(NamedTuple):
     broker: str
     certificate: str
     key: str
+    is_one_machine: bool = False
 
 
 class Program:
@@ -46,6 +48,8 @@ class Program:
 
     def __init__(self, site: Site) -> None:
         self.site = site
+        self.number = 0
+        """That of the receiver, which may share its address with others."""
 
     async def open_sender(self, stack: AsyncExitStack) -> None:
         """Connect, and wait for the receiver."""
@@ -76,6 +80,8 @@ class Program:
         async def caller() -> None:
             for number in range(calls.count // calls.in_flight):
                 assert (await self.call(DICT.make(number)))["sequence"] == number
+                if calls.pause:
+                    await asyncio.sleep(calls.pause)
 
         await asyncio.gather(*(caller() for _ in range(calls.in_flight)))
 
@@ -86,6 +92,8 @@ def _call_in_threads(calls: Calls, call: Callable[[object], Any]) -> None:
     def caller(_number: int) -> None:
         for number in range(calls.count // calls.in_flight):
             assert call(DICT.make(number))["sequence"] == number
+            if calls.pause:
+                time.sleep(calls.pause)
 
     with ThreadPoolExecutor(calls.in_flight) as threads:
         list(threads.map(caller, range(calls.in_flight)))
@@ -94,6 +102,10 @@ def _call_in_threads(calls: Calls, call: Callable[[object], Any]) -> None:
 async def _count(call: covey.Call) -> AsyncIterator[object]:
     for number in range(call.value):
         yield DICT.make(number)
+
+
+def _subscribe(node: Any, prefix: str) -> Any:
+    return node.subscribe(prefix, type=TYPES.get(prefix, Any))
 
 
 class Covey(Program):
@@ -119,10 +131,8 @@ class Covey(Program):
         node = await stack.enter_async_context(
             covey.Node(f"receiver-{os.getpid()}", **self.options["receiver"])
         )
-        self.untyped: Any = await stack.enter_async_context(node.subscribe("any/"))
-        self.typed: Any = await stack.enter_async_context(node.subscribe("typed/", type=Reading))
         self.parts: dict[str, Any] = {
-            prefix: await stack.enter_async_context(node.subscribe(prefix)) for prefix in SPLIT_PREFIXES
+            prefix: await stack.enter_async_context(_subscribe(node, prefix)) for prefix in _PREFIXES
         }
         await stack.enter_async_context(node.serve("count", _count))
         await stack.enter_async_context(node.serve("echo", lambda call: call.value))
@@ -151,7 +161,7 @@ class Covey(Program):
     def _subscriptions_for(self, stream: Stream) -> list[Any]:
         if stream.split:
             return [self.parts[prefix] for prefix in stream.split_prefixes()]
-        return [self.typed if stream.payload is DATACLASS else self.untyped]
+        return [self.parts[stream.payload.prefix]]
 
     async def call(self, value: object) -> Any:
         return await self.node.call("echo", value)
@@ -179,9 +189,7 @@ class CoveyBlocking(Covey):
 
     async def open_receiver(self, stack: AsyncExitStack) -> None:
         node = stack.enter_context(covey.blocking.Node(f"receiver-{os.getpid()}", **self.options["receiver"]))
-        self.untyped = stack.enter_context(node.subscribe("any/"))
-        self.typed = stack.enter_context(node.subscribe("typed/", type=Reading))
-        self.parts = {prefix: stack.enter_context(node.subscribe(prefix)) for prefix in SPLIT_PREFIXES}
+        self.parts = {prefix: stack.enter_context(_subscribe(node, prefix)) for prefix in _PREFIXES}
         stack.enter_context(node.serve("count", lambda call: map(DICT.make, range(call.value))))
         stack.enter_context(node.serve("echo", lambda call: call.value))
 
@@ -210,7 +218,7 @@ class CoveyBlocking(Covey):
 
 
 class Zenoh(Program):
-    """Peers over TLS, with the blocking calls, which are the binding's fastest."""
+    """Peers over TLS, with the blocking calls, which are the binding's fastest. On one machine, they use no TLS."""
 
     is_blocking = True
     _port = 7447
@@ -219,24 +227,26 @@ class Zenoh(Program):
         super().__init__(site)
         self.zenoh = importlib.import_module("zenoh")
 
-    def _open(self, role: str, addresses: list[str]) -> Any:
+    def _open(self, role: str, addresses: dict[int, str]) -> Any:
         site = self.site
         tls = {
             "root_ca_certificate": site.certificate,
             "listen_certificate": site.certificate,
             "listen_private_key": site.key,
         }
+        scheme = "tcp" if site.is_one_machine else "tls"
+        endpoints = [f"{scheme}/{address}:{self._port + number}" for number, address in addresses.items()]
         settings = {
             "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
             "listen": {"endpoints": []},
-            role: {"endpoints": [f"tls/{address}:{self._port}" for address in addresses]},
+            role: {"endpoints": endpoints},
             # Real hosts would not share memory.
-            "transport": {"shared_memory": {"enabled": False}, "link": {"tls": tls}},
+            "transport": {"shared_memory": {"enabled": site.is_one_machine}, "link": {"tls": tls}},
         }
         return self.zenoh.open(self.zenoh.Config.from_json5(json.dumps(settings)))
 
     async def open_sender(self, stack: AsyncExitStack) -> None:
-        self.session = self._open("connect", self.site.receivers)
+        self.session = self._open("connect", dict(enumerate(self.site.receivers)))
         self.querier = self.session.declare_querier("echo")
         while (
             len(self.session.info.peers_zid()) < len(self.site.receivers)
@@ -249,7 +259,7 @@ class Zenoh(Program):
             for query in queries:
                 self._echo(query)
 
-        self.session = self._open("listen", ["0.0.0.0"])
+        self.session = self._open("listen", {self.number: "0.0.0.0"})
         self.counter = self.session.declare_queryable("count", self._count)
         self.samples = self.session.declare_subscriber("*/cell/*")
         threading.Thread(
@@ -280,7 +290,7 @@ class Zenoh(Program):
         time.sleep(0.05)  # The declarations are not part of the measurement.
 
     async def send(self, stream: Stream, numbers: range) -> None:
-        make, encode, _ = stream.payload
+        make, encode, *_ = stream.payload
         for number, publisher in zip(numbers, self.topics, strict=False):
             publisher.put(encode(make(number)))
 
@@ -328,11 +338,11 @@ class ZenohInAsyncio(Zenoh):
     """zenoh in an asyncio program. It has no API for that, so its callbacks pass everything to the event loop."""
 
     is_blocking = False
-    _port = 7448
+    _port = 7547
 
     async def open_receiver(self, stack: AsyncExitStack) -> None:
         loop = asyncio.get_running_loop()
-        self.session = self._open("listen", ["0.0.0.0"])
+        self.session = self._open("listen", {self.number: "0.0.0.0"})
         self.samples = _Inbox()
         self.declarations = [
             self.session.declare_queryable("count", partial(loop.call_soon_threadsafe, self._count)),
@@ -405,7 +415,7 @@ class Nats(Program):
         self.topics = cycle([name.replace("/", ".") for name in stream.topic_names()])
 
     async def send(self, stream: Stream, numbers: range) -> None:
-        publish, (make, encode, _) = self.client.publish, stream.payload
+        publish, (make, encode, *_) = self.client.publish, stream.payload
         for number, subject in zip(numbers, self.topics, strict=False):
             await publish(subject, encode(make(number)))
 
