@@ -23,6 +23,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
 from statistics import fmean
+from tempfile import TemporaryDirectory
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
@@ -38,6 +39,7 @@ _MAX_BYTES = 40e6
 """The payload that one workload transfers. With the limits below, it keeps a run to some seconds of CPU time."""
 _MAX_CALLS = 120
 _MAX_MESSAGES = 8000
+_MAX_RETAINED = 600
 _MAX_BURSTS = 120
 _SETTLE = 3.0
 _MAX_IDLE_TIME = 60
@@ -175,7 +177,12 @@ def choose(seed: int) -> Spec:
     }
     # Outages matter most with `wait=True`, which must lose nothing in them.
     outage = random.choice([0, 0.5, 3] if spec["wait"] else [0, 0, 0, 0.5, 3])
-    return spec | {"outage": 0 if spec["one_machine"] else outage}
+    spec["outage"] = 0 if spec["one_machine"] else outage
+    spec["retain"] = random.random() < 0.3
+    spec["keepers"] = random.choice([1, 1, 2]) if spec["retain"] else 0
+    if spec["retain"]:  # It takes the place of both options.
+        spec |= {"keep": False, "wait": False}
+    return spec
 
 
 def correct_simulator() -> None:
@@ -396,10 +403,11 @@ class Publisher:
         self.sent_at: list[float] = []
         self._world = world
         self._spec = spec
-        wire_size = (spec["size"] + 50) * spec["subscribers"]
+        wire_size = (spec["size"] + 50) * (spec["subscribers"] + spec["keepers"])
         # Other values than bytes cost far more CPU time for their size.
         max_bytes = _MAX_BYTES if spec["value"] == "bytes" else _MAX_BYTES / 60
-        count = max(12, min(_MAX_MESSAGES // spec["subscribers"], int(max_bytes / wire_size)))
+        max_count = _MAX_RETAINED if spec["retain"] else _MAX_MESSAGES // spec["subscribers"]
+        count = max(12, min(max_count, int(max_bytes / wire_size)))
         self._burst = min(spec["burst"], count // 4)
         self._bursts = min(_MAX_BURSTS, count // self._burst)
         busy_time = self._burst * wire_size / (spec["mbit"] * 1e6 / 8)
@@ -414,15 +422,22 @@ class Publisher:
     async def run(self) -> None:
         """Publish all messages."""
         while len(self.sent_at) < self.measured.stop:
-            for _ in range(self._burst):
-                number = len(self.sent_at)
-                self.sent_at.append(self._world.now)
-                topic = f"data/{number % self._spec['topics']}"
-                value = numbered(self.value, number)
-                await self.process.node.publish(
-                    topic, value, keep=self._spec["keep"], wait=self._spec["wait"]
+            messages = (self._next_message() for _ in range(self._burst))
+            if self._spec["retain"]:
+                await asyncio.gather(
+                    *(self.process.node.retain(*message, timeout=600) for message in messages)
                 )
+            else:
+                for message in messages:
+                    await self.process.node.publish(
+                        *message, keep=self._spec["keep"], wait=self._spec["wait"]
+                    )
             await asyncio.sleep(self._interval)
+
+    def _next_message(self) -> tuple[str, Any]:
+        number = len(self.sent_at)
+        self.sent_at.append(self._world.now)
+        return f"data/{number % self._spec['topics']}", numbered(self.value, number)
 
     async def suffer_outage(self) -> None:
         """Lose all packets for the seconds of the workload's outage, after a quarter of the measured messages."""
@@ -501,6 +516,14 @@ class Subscribers:
 
 
 async def topics(world: World, link: Link, spec: Spec) -> Figures:
+    with TemporaryDirectory() as folder:
+        for number in range(spec["keepers"]):
+            keeper = await start(world, link, f"keeper{number}", 1000)
+            await keeper.enter(keeper.call(keeper.node.keeper, "data/", Path(folder, f"{number}.db")))
+        return await publish_and_subscribe(world, link, spec)
+
+
+async def publish_and_subscribe(world: World, link: Link, spec: Spec) -> Figures:
     publisher = Publisher(world, spec, await start(world, link, "publisher", spec["mbit"]))
     subscribers = Subscribers(world, link, spec, publisher)
     await asyncio.sleep(_SETTLE)
@@ -523,7 +546,7 @@ async def topics(world: World, link: Link, spec: Spec) -> Figures:
     meter.stop()
     await asyncio.sleep(1)  # A viewer's last frames may follow those of the ordinary subscription.
     figures = meter.figures(subscribers.expected) | subscribers.figures(began)
-    if spec["keep"]:
+    if spec["keep"] or spec["retain"]:
         count = min(spec["late_subscriptions"], spec["topics"], len(publisher.sent_at))
         figures |= await subscribe_late(world, await start(world, link, "dashboard", spec["mbit"]), count)
     return figures
