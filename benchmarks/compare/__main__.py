@@ -1,10 +1,10 @@
 """Runs the same random, ordinary workloads on two versions of covey, and prints the figures that differ by over half.
 
-A seed chooses a farm of workers or a set of topics, with its values, rates and links. Topics may have `wait=True`, and
-one outage. Each version runs the workload in its own simulator, in virtual time, so the figures do not depend on the
-machine's load. Packets and Python calls are those of all nodes, for each call or delivered message. A viewer's frames
-are the share of the messages that a second subscription with `latest` or `max_age` gets. A worse figure is a lead to
-follow, so it does not set the exit status.
+A seed chooses a farm of workers or a set of topics, with its values, rates and links. Topics may have `wait=True` or
+`retain`, and one outage. Each version runs the workload in its own simulator, in virtual time, so the figures do not
+depend on the machine's load. Packets and Python calls are those of all nodes, for each call or delivered message. A
+viewer's frames are the share of the messages that a second subscription with `latest` or `max_age` gets. A worse figure
+is a lead to follow, so it does not set the exit status.
 """
 
 from __future__ import annotations

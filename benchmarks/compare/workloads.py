@@ -178,10 +178,9 @@ def choose(seed: int) -> Spec:
     # Outages matter most with `wait=True`, which must lose nothing in them.
     outage = random.choice([0, 0.5, 3] if spec["wait"] else [0, 0, 0, 0.5, 3])
     spec["outage"] = 0 if spec["one_machine"] else outage
-    spec["retain"] = random.random() < 0.3
+    spec["retain"] = not spec["wait"] and random.random() < 0.45
     spec["keepers"] = random.choice([1, 1, 2]) if spec["retain"] else 0
-    if spec["retain"]:  # It takes the place of both options.
-        spec |= {"keep": False, "wait": False}
+    spec["keep"] &= not spec["retain"]
     return spec
 
 

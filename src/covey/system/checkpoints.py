@@ -11,6 +11,8 @@ from math import inf
 from covey.logs import get_logger
 
 _log = get_logger(__name__)
+CHECK_INTERVAL = 1.0
+"""The longest time in seconds that may pass between two looks at `is_due`."""
 _IDLE_TIME = 3.0
 """Seconds without a change after which a checkpoint is due. One after every commit would double the writes."""
 _RETRY_DELAY = 60.0

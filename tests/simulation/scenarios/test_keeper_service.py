@@ -235,7 +235,7 @@ async def test_a_commit_interval_ends_only_for_a_reader_that_would_get_an_outdat
     assert len(commits) == 3
 
 
-@pytest.mark.parametrize("holder", ["keeper"])
+@pytest.mark.parametrize("holder", ["keeper", "broker"])
 @simulated
 async def test_a_copy_of_an_idle_file_is_a_backup(world, tmp_path, holder):
     house = House(world, tmp_path)

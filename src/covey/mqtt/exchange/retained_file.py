@@ -11,6 +11,7 @@ from uuid import UUID
 
 from covey.errors import ResourceError
 from covey.logs import get_logger
+from covey.system.checkpoints import CHECK_INTERVAL, IdleCheckpoint
 from covey.system.descriptors import closing_on_error
 from covey.system.file_thread import FileThread
 from covey.system.files import create_if_missing
@@ -95,6 +96,7 @@ class RetainedFile:
         self._path = path
         self._retained = retained
         self._database: sqlite3.Connection
+        self._checkpoint: IdleCheckpoint
         self._thread: FileThread
         self._last_write = _Write()
         """The one that has begun last."""
@@ -133,6 +135,7 @@ class RetainedFile:
             is_busy = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY
             raise ResourceError(self._path, "another broker uses it" if is_busy else str(error)) from error
         self._database = cleanup.enter_context(closing(database))
+        self._checkpoint = IdleCheckpoint(database)
         return rows
 
     def _prepare(self, database: sqlite3.Connection) -> list[_Row]:
@@ -173,12 +176,24 @@ class RetainedFile:
     async def run(self) -> None:
         """Write changes periodically, or at once if they are awaited, until cancelled."""
         while True:
-            await wait_event(self._is_awaited, self._commit_interval)
+            await self._wait_for_next_commit()
             self._is_awaited.clear()
             if self._retained.changed:
                 # The thread cannot be cancelled, so `close` must be able to wait for it.
                 self._writing = asyncio.create_task(self._write(), name="write of retained MQTT messages")
                 await asyncio.shield(self._writing)
+
+    async def _wait_for_next_commit(self) -> None:
+        """Let changes accumulate, and meanwhile make the checkpoint that is due after the previous ones."""
+        deadline = time.monotonic() + self._commit_interval
+        while True:
+            await wait_event(self._is_awaited, min(deadline - time.monotonic(), CHECK_INTERVAL))
+            if self._is_awaited.is_set():
+                return
+            if self._checkpoint.is_due:
+                await self._thread.run(self._checkpoint.run)
+            if time.monotonic() >= deadline:
+                return
 
     async def wait_written(self, topic: str) -> None:
         """Have `run` write the latest change of a topic at once, and wait until it has.
@@ -270,6 +285,7 @@ class RetainedFile:
                 oldest = time.time() - TOMBSTONE_LIFETIME
                 cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
                 cursor.execute("COMMIT")
+                self._checkpoint.note_commit()
             except sqlite3.Error:
                 if self._database.in_transaction:  # SQLite rolls back by itself if the disk is full.
                     cursor.execute("ROLLBACK")
