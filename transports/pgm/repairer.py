@@ -36,6 +36,11 @@ _HISTORY_LIFETIME: Final = 2.0
 """Seconds after which the earlier repairs of a packet no longer count; longer than `_LINGER_MAX`."""
 _PARITY_BATCH: Final = 8
 """Number of parity packets computed at a time. For a large group, each takes a sizable part of a millisecond."""
+_MAX_COST_FACTOR: Final = 4.0
+"""A repeated repair costs up to this many times its size, because a port that keeps dropping it gains little from more.
+
+A higher cost would delay the other requesters' turns.
+"""
 _BURST_TIME: Final = 0.05
 """The rate limit allows a burst of this many seconds, so that the loss of a burst of data is repaired at once."""
 
@@ -68,8 +73,8 @@ class RepairQueue:
         """Return the next sequence to repair, or None."""
         return self._pending.next_turn()
 
-    def repaired(self, sequence: int, now: float) -> None:
-        """Remove `sequence`, which was sent or cannot be sent."""
+    def repaired(self, sequence: int, now: float) -> float:
+        """Remove `sequence`, which was sent or cannot be sent; return its cost factor, which grows like its pause."""
         self._pending.remove(sequence)
         recent = self._recent
         before = recent.pop(sequence, None)
@@ -85,6 +90,7 @@ class RepairQueue:
             if not has_expired and len(recent) <= _MAX_PENDING:
                 break
             del recent[oldest]
+        return min(linger / self._linger, _MAX_COST_FACTOR)
 
 
 class _RequestedGroup(Struct):
@@ -310,24 +316,25 @@ class Repairer:
         if self._proactive:
             self._make_parity(c.ODATA, *self._proactive.popleft())
             return
-        budget = self._rate.available(now)
-        if budget <= 0:
+        if self._rate.available(now) <= 0:
             return
         if (parity := self._parity_queue.take(now)) is not None:
             self._make_parity(c.RDATA, *parity)
-        self._make_retransmissions(budget, now)
-        self._rate.spend(sum(map(len, self._ready)) + c.WIRE_OVERHEAD * len(self._ready))
+            self._rate.spend(sum(map(len, self._ready)) + c.WIRE_OVERHEAD * len(self._ready))
+        self._make_retransmissions(now)
 
-    def _make_retransmissions(self, budget: float, now: float) -> None:
-        """Make a batch that exceeds `budget` bytes by one packet at most. A larger debt would delay the next turn."""
+    def _make_retransmissions(self, now: float) -> None:
+        """Make a batch that ends as soon as the tokens are used up. A larger debt would delay the next turn."""
         window = self._window
         limit = len(self._ready) + self._segments
-        while budget > 0 and len(self._ready) < limit and (sequence := self._queue.next_turn()) is not None:
-            self._queue.repaired(sequence, now)
+        while len(self._ready) < limit and (sequence := self._queue.next_turn()) is not None:
+            cost_factor = self._queue.repaired(sequence, now)
             packet = window.find(sequence)
             if packet is not None:
                 self._ready.append(as_repair(packet, window.trail))
-                budget -= len(packet)
+                self._rate.spend(round(cost_factor * (len(packet) + c.WIRE_OVERHEAD)))
+            if self._rate.available(now) <= 0:
+                return
 
     def _make_parity(self, kind: int, group: int, indices: list[int]) -> None:
         if not self._holds(group):

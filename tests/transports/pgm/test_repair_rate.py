@@ -57,6 +57,17 @@ def test_many_receivers_with_five_percent_loss_get_everything() -> None:
     assert [host.delivered for host in hosts] == [sent] * len(hosts)
 
 
+def test_packets_that_are_requested_again_and_again_get_a_quarter_of_the_rate() -> None:
+    bench = Bench(SenderSettings(flow=False, rate=100_000.0))
+    bench.sender.put([bytes(1426 * 20)])
+    sent = []
+    for _ in range(80):
+        bench.nak(*range(20))
+        bench.sleep(0.1)
+        sent.append(bench.sender.statistics().repair_octets)
+    assert (sent[-1] - sent[-21]) / 2.0 == pytest.approx(25_000, rel=0.2)
+
+
 def test_proactive_parity_is_not_limited() -> None:
     bench = Bench(SenderSettings(flow=False, rate=1000.0, parity=ParitySettings(4, proactive=12)))
     bench.sender.put([bytes(1426 * 40 - 10)])
