@@ -279,7 +279,8 @@ class Repairer:
     @property
     def has_work(self) -> bool:
         """Whether there is something to send."""
-        return bool(self._queue or self._ready or self._parity_queue or self._proactive)
+        has_requests = self._queue or self._parity_queue
+        return bool(has_requests or self._ready or self._proactive)
 
     def ready_at(self) -> float:
         """Return when the rate limit allows the next packet; only if `has_work`."""
