@@ -175,8 +175,9 @@ class Request(_Bundled, frozen=True, tag=_CALL):
     """Whether the caller could move the call to another provider."""
     waited: _Seconds = 0
     """How long a call that has moved has waited so far. It passes the calls that have waited less."""
-    age: _Seconds = 0
-    """How much of its timeout had passed when it was sent. Unlike `waited`, it does not affect the order."""
+    age: _Seconds | None = None
+    """How much of its timeout had passed when it was sent; None from callers up to 8e0d70ae. Unlike `waited`, it does
+    not affect the order."""
     has_followers: bool = False
     """Whether further calls of the service wait at the caller."""
 
@@ -406,7 +407,7 @@ def _encode_request(request: Request) -> bytes:
         flags |= _HAS_FOLLOWERS
     time_limit = _milliseconds(request.time_limit)
     tail = _CALL_TAIL.pack(request.encoding, flags, request.deadline, time_limit, len(request.properties))
-    waits = _milliseconds(request.waited).to_bytes(4) + _milliseconds(request.age).to_bytes(4)
+    waits = _milliseconds(request.waited).to_bytes(4) + _milliseconds(request.age or 0).to_bytes(4)
     return head + tail + request.properties + waits
 
 
@@ -492,7 +493,7 @@ def _decode_request(number: int, head: Fields, data: bytes) -> Request:
         is_granted=bool(flags & _GRANTED),
         has_choice=bool(flags & _HAS_CHOICE),
         waited=head.number(4) / 1000 if head.left else 0,
-        age=head.number(4) / 1000 if head.left else 0,
+        age=head.number(4) / 1000 if head.left else None,
         has_followers=bool(flags & _HAS_FOLLOWERS),
     )
 

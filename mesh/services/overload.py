@@ -19,8 +19,12 @@ _LATE_SHARE = 0.25
 _SIMILAR_LENGTH = 2.0
 """Calls of up to this many times the shortest duration count as similar. Requiring the time for longer ones would
 skip short calls that could have finished."""
-_STRICT_CALLS = 32
-"""The calls that must finish without a skip or a late timeout before an overload counts as over."""
+_MARGIN = 1.25
+"""Allows for the way back of an answer. A provider does not see whether that has arrived in time."""
+_LASTING_SKIPS = 8
+"""The skips that show a lasting overload. One timeout of a late call does too."""
+_CALM_CALLS = 32
+"""The answers without a skip or a late timeout after which an overload is over."""
 
 
 def is_late(time_left: float, timeout: float) -> bool:
@@ -32,14 +36,15 @@ class OverloadGuard:
     """The recent durations of one service's calls, in seconds.
 
     Normally, it skips only a call that has waited for most of its timeout, and lacks the time for the shortest recent
-    answer. If durations vary, the calls that just pass that test still time out. After such a timeout, the guard is
-    therefore *strict*: a late call needs the time for the longest recent call of similar length.
+    answer. If durations vary, the calls that just pass that test still time out. Under lasting overload, the guard is
+    therefore *strict*: a late call needs the time for the longest recent call of similar length, and a margin.
     """
 
     def __init__(self, slots: int) -> None:
         self._recent: deque[tuple[float, bool]] = deque()
         """The duration of each call, and whether it was answered. One that timed out would have taken longer."""
-        self._strict_calls_left = 0
+        self._skips = 0
+        self._calm_calls = 0
         self.set_slots(slots)
 
     def set_slots(self, slots: int) -> None:
@@ -49,27 +54,29 @@ class OverloadGuard:
     def note_answer(self, duration: float) -> None:
         """Count an answer, or the first item of a stream."""
         self._recent.append((duration, True))
-        if self._strict_calls_left:
-            self._strict_calls_left -= 1
+        self._calm_calls += 1
+        if self._calm_calls == _CALM_CALLS:
+            self._skips = 0
 
     def note_late_timeout(self, duration: float, *, is_answered: bool) -> None:
         """Count a call that started late and ran out of time. A handler that cannot be cancelled still answers it."""
         self._recent.append((duration, is_answered))
-        self._strict_calls_left = _STRICT_CALLS
+        self._skips = _LASTING_SKIPS
+        self._calm_calls = 0
 
     def note_skip(self) -> None:
-        """Count a skipped call, which shows that an overload goes on."""
-        if self._strict_calls_left:
-            self._strict_calls_left = _STRICT_CALLS
+        """Count a skipped call."""
+        self._skips += 1
+        self._calm_calls = 0
 
     def is_hopeless(self, time_left: float, timeout: float) -> bool:
         """Whether a late call should leave its slot to others."""
         if not self._recent:
             return False
         shortest = min((duration for duration, is_answered in self._recent if is_answered), default=inf)
-        if not self._strict_calls_left:
+        if self._skips < _LASTING_SKIPS:
             return time_left < min(timeout / 2, shortest)
         longest = max(duration for duration, _ in self._recent)
         if shortest == inf:
             return time_left < _SIMILAR_LENGTH * longest  # No recent call has had enough time.
-        return time_left < min(longest, _SIMILAR_LENGTH * shortest)
+        return time_left < min(_MARGIN * longest, _SIMILAR_LENGTH * shortest)

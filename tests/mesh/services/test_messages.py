@@ -217,4 +217,4 @@ def test_a_bundle_accepts_subclasses_of_names_and_timeouts() -> None:
 
 def test_a_call_of_an_earlier_version_has_no_age() -> None:
     prefix, head, data = encode(Request(1, "a", 30.0, b"hi", waited=2, age=3))
-    assert decode([prefix, head[:-4], data]) == Request(1, "a", 30.0, b"hi", waited=2)
+    assert decode([prefix, head[:-4], data]) == Request(1, "a", 30.0, b"hi", waited=2, age=None)

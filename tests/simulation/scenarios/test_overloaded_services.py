@@ -7,6 +7,8 @@ import time
 import pytest
 
 import covey
+from covey.mesh.services import client
+from covey.mesh.services.messages import Request
 from tests.simulation import simulated
 
 
@@ -28,9 +30,9 @@ async def hang(_call):
     await asyncio.sleep(1000)
 
 
-async def start(world, handlers, limit):
+async def start(world, handlers, limit, **link):
     """Start a provider for each handler, and return a caller."""
-    lan = world.link()
+    lan = world.link(**link)
     for number, handler in enumerate(handlers):
         worker = await world.host(f"worker{number}", lan).start_node(f"worker{number}")
         await worker.enter(worker.call(worker.node.serve, "work", handler, limit=limit, drain=0))
@@ -135,3 +137,22 @@ async def test_jobs_are_not_skipped(world):
 
     assert await caller.run(errors()) == [None] * 6
     assert any(await asyncio.gather(*calls))
+
+
+@simulated
+async def test_an_overloaded_service_leaves_time_for_large_answers(world):
+    async def render(_call):
+        await asyncio.sleep(0.5)
+        return bytes(50_000)
+
+    caller = await start(world, [render], limit=6, bandwidth=1_000_000)
+    assert await answer_rate(caller, 1.5 * 12) > 0.85 * 12
+
+
+@simulated
+async def test_the_waits_of_a_caller_that_states_no_age_are_estimated(world, monkeypatch):
+    monkeypatch.setattr(
+        client, "Request", lambda *fields, age, has_followers, **more: Request(*fields, **more)
+    )
+    caller = await start(world, [wait] * 2, limit=4)
+    assert await answer_rate(caller, 1.2 * 16) > 0.85 * 16
