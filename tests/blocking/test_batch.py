@@ -225,18 +225,22 @@ def publisher(request):
         yield sender, receiver
 
 
-def test_a_regular_burst_is_batched_from_its_second_message_and_sent_by_its_last(
-    publisher, cycles, monkeypatch
-):
-    sender, receiver = publisher
-    for _ in range(4):
-        assert not any(cycles.held_in(sender, 40))
-    usual, longer, single = (cycles.held_in(sender, length) for length in (40, 60, 1))
-    monkeypatch.undo()
-    # The subscriber shares the loop, whose events may write a batch early.
-    assert [bool(count) for count in usual].count(True) > 30
+@pytest.mark.parametrize("kind", [covey.Pub, covey.XPub, covey.Radio])
+def test_a_regular_burst_is_batched_from_its_second_message_and_sent_by_its_last(kind, cycles):
+    with kind() as sender:
+        for _ in range(4):
+            assert not any(cycles.held_in(sender, 40))
+        usual, longer, single = (cycles.held_in(sender, length) for length in (40, 60, 1))
+    assert max(usual) > 30  # Other work of the event loop may write the first ones.
     assert (usual[0], usual[-1], single) == (0, 0, [0])
     assert not any(longer[39:])
+
+
+def test_regular_bursts_arrive_in_order(publisher, cycles, monkeypatch):
+    sender, receiver = publisher
+    for length in [40] * 6 + [60, 1]:
+        cycles.held_in(sender, length)
+    monkeypatch.undo()
     assert [int(receiver.recv(timeout=60)) for _ in range(cycles.sent)] == [*range(cycles.sent)]
 
 
