@@ -13,10 +13,11 @@ from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
+from .addressing import RoutedSender
 from .events import Disconnected
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import EAGER_COLLECTIONS, AddressedSender, BalancedSender, Payload, as_message
+from .sending import EAGER_COLLECTIONS, BalancedSender, Payload, as_message
 from .shared_options import Conflating, Hiccup, Probing, SendsHello
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ class Dealer(Conflating, Probing, Hiccup, SendsHello, BalancedSender, Receiver[l
     iterates_multipart = True
 
 
-class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
+class Router(Probing, SendsHello, RoutedSender, Receiver[list[bytes]]):
     """Addresses its peers by routing id, the first frame of each message received and sent.
 
     A peer chooses its routing id with the option `routing_id`. Without one, the ROUTER assigns it a 5-byte id
@@ -276,6 +277,18 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             await self.send_multipart(frames)
             count += 1
         return count
+
+    def has_room_for(self, first_frame: bytes) -> bool:
+        """Return whether sending need not wait, which it does only with `router_mandatory`."""
+        return super().has_room_for(first_frame) or not self.router_mandatory
+
+    @property
+    def has_peer_with_room(self) -> bool:
+        """Whether the queue of some peer is not full."""
+        return not all(pipe.full for pipe in self._routes.values())
+
+    def _pipe_of(self, routing_id: bytes) -> Pipe | None:
+        return self._routes.get(routing_id)
 
     def _split_address(self, frames: Sequence[Payload]) -> tuple[bytes, Message]:
         message = as_message(frames)

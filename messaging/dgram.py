@@ -40,6 +40,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
     socket_type = "DGRAM"
     peer_types = frozenset(("DGRAM",))
     iterates_multipart = True
+    writes_in_bulk = False
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
@@ -60,7 +61,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
             await self._yield_and_queue(partial(self._queue, frames))
             return
         while not self._queue(frames):
-            await self._wait_writable()
+            await self.wait_writable()
 
     @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:

@@ -5,21 +5,18 @@ It never waits. `covey.proxy` drives it from tasks, and the pyzmq backend from a
 
 from __future__ import annotations
 
-from collections import deque
 from contextlib import AbstractContextManager, nullcontext
-from itertools import islice, repeat
 from struct import Struct
-from typing import Any
+from typing import Any, cast
 
 from covey.errors import CoveyError, SocketClosed, UsageError, WouldBlock
-from covey.transports.link import Message
+from covey.transports.link import Message, message_size
 
 from .dealer_router import Router
-from .pipe import Pipe
-from .pubsub import Publisher
+from .pipe import LARGE, Pipe, any_large
+from .receiving import Receiver
 from .reqrep import Rep, Req
-from .sending import AddressedSender, BalancedSender
-from .single_frame import SingleFrameSender
+from .sending import AddressedSender, BalancedSender, Sender, SendsFrames
 from .socket import Socket
 
 _MAX_BATCH = 1000
@@ -27,8 +24,8 @@ _MAX_BATCH = 1000
 _PEERS_PER_MESSAGE = 4
 """A batch is written in one piece for each peer, unless the socket has more than this many peers for each message.
 Visiting all of them would then cost more than it saves."""
-_MIN_RUN = 16
-"""A shorter batch bypasses a publisher's run (`fan_out.py`), which would cost an iteration of the event loop."""
+_MIN_BULK = 4
+"""Fewer messages are queued singly, which costs less than asking the socket for its room."""
 _COUNTER = Struct("=Q")
 
 
@@ -41,15 +38,16 @@ class End:
     """
 
     def __init__(self, socket: Socket, loop: AbstractContextManager[None] | None = None) -> None:
-        self.socket: Any = socket
+        self.socket = socket
         self.loop = loop or nullcontext()
-        self.receives = hasattr(socket, "recv_multipart")
+        self.receives = isinstance(socket, Receiver)
         self.sends = hasattr(socket, "send_multipart")
         self.is_lockstep = isinstance(socket, (Req, Rep))
-        self._is_publisher = isinstance(socket, Publisher)
+        self.receiver = cast("Receiver[Any]", socket)
+        """The socket, for use if it `receives`."""
+        self._sender = socket if isinstance(socket, Sender) and socket.writes_in_bulk else None
         self._is_router = isinstance(socket, Router)
-        restricts_messages = isinstance(socket, (Req, SingleFrameSender))
-        self._takes_lists = isinstance(socket, BalancedSender) and not restricts_messages
+        self._pipes = socket.pipes
         self._full_pipes: list[Pipe] = []
         """The peers that were full when the socket last refused a message. `can_send` does not cover a socket that
         waits for a particular peer."""
@@ -57,48 +55,36 @@ class End:
     @property
     def has_room(self) -> bool:
         """Whether the socket may accept a message now."""
-        if self._full_pipes and all(pipe.full and pipe in self.socket._pipes for pipe in self._full_pipes):
+        if self._full_pipes and all(pipe.full and pipe in self._pipes for pipe in self._full_pipes):
             return False
-        return bool(self.socket.can_send)
+        return self.socket.can_send
 
     def take(self, limit: int) -> tuple[list[Any], list[Message]]:
         """Receive up to `limit` messages; return their entries for `give_back`, and the messages."""
-        socket = self.socket
+        socket = self.receiver
         if self.is_lockstep:
-            messages = socket.recv_many_nowait()
+            messages = [*socket.recv_many_nowait()]
             return messages, messages.copy()
-        if not socket._ready:
-            socket._refill()
-        ready = socket._ready
-        if len(ready) <= limit:
-            entries = [*ready]
-            ready.clear()
-        else:
-            entries = [*map(deque.popleft, repeat(ready, limit))]
+        entries = socket.take_entries(limit)
         if not socket.wraps_entries():
             return entries, entries.copy()
-        return entries, [frames[0] if len(frames) == 1 else frames for frames in map(socket._unwrap, entries)]
+        return entries, [frames[0] if len(frames) == 1 else frames for frames in map(socket.unwrap, entries)]
 
     def give_back(self, entries: list[Any]) -> None:
         """Undo `take`, so that the socket's next calls receive these messages."""
-        if self.is_lockstep:
+        if isinstance(self.socket, (Req, Rep)):
             self.socket.give_back(entries[0])
         else:
-            self.socket._ready.extendleft(reversed(entries))
-        self.socket._readers.wake_all()
+            self.receiver.put_back_entries(entries)
 
     def send(self, messages: list[Message]) -> tuple[int, CoveyError | None]:
         """Send messages while there is room; return how many, and the error that the next one has raised."""
-        pipes = self.socket._pipes
-        corked: list[Pipe] = []
-        if len(pipes) <= _PEERS_PER_MESSAGE * len(messages):
-            for pipe in pipes:
-                if not pipe._scheduled:
-                    pipe._scheduled = True  # The pipe then leaves the flush to this method.
-                    corked.append(pipe)
+        pipes = self._pipes
+        has_few_peers = len(pipes) <= _PEERS_PER_MESSAGE * len(messages)
+        corked = [*filter(Pipe.cork, pipes)] if has_few_peers else []
         try:
-            count, error = self._queue(messages)
-            self.socket.give_out()
+            count = self._write_in_bulk(messages) if has_few_peers and len(messages) >= _MIN_BULK else 0
+            count, error = self._write_singly(messages, count)
         finally:
             for pipe in corked:
                 pipe.flush()
@@ -109,30 +95,47 @@ class End:
             self._full_pipes = [pipe for pipe in pipes if pipe.full]
         return count, None
 
-    def _queue(self, messages: list[Message]) -> tuple[int, CoveyError | None]:
-        socket = self.socket
+    def _write_in_bulk(self, messages: list[Message]) -> int:
+        """Queue the first messages, as far as none of them can wait or fail; return how many."""
+        sender = self._sender
+        if sender is None or sender.closed or any_large(messages):
+            return 0
         count = 0
+        while count < len(messages):
+            room = sender.bulk_room()
+            part = messages[count : count + room.messages]
+            if room.max_size < LARGE or not sender.takes_any_frames:
+                del part[_accepted_count(sender, part, room.max_size) :]
+            if not part:
+                break
+            count += sender.write_many(part)
+        return count
+
+    def _write_singly(self, messages: list[Message], count: int) -> tuple[int, CoveyError | None]:
+        """Queue the messages after the first `count`; return the new count, and the error that stopped it."""
+        sender = self._sender
+        write = cast("SendsFrames", self.socket).send_multipart_nowait if sender is None else sender.write_one
         try:
-            if self._takes_lists and len(messages) > 1 and not self._has_size_limit():
-                return socket._push_many(messages), None
-            bypasses_run = self._is_publisher and len(messages) < _MIN_RUN
-            for message in messages:
-                if bypasses_run:
-                    socket._distribute_without_run(message)
-                elif not isinstance(message, bytes):
-                    socket.send_multipart_nowait(message)
+            for message in messages[count:]:
+                if not isinstance(message, bytes):
+                    write(message)
                 elif self._is_router:  # Raising would let any peer end the proxy with one stray frame.
-                    socket.count_unrouted("the message has no routing id")
+                    self.socket.count_unrouted("the message has no routing id")
                 else:
-                    socket.send_multipart_nowait([message])
+                    write([message])
                 count += 1
         except CoveyError as error:
             return count, error
         return count, None
 
-    def _has_size_limit(self) -> bool:
-        """Return whether a peer may refuse a message. Sending a list would not tell which one."""
-        return any(pipe.peer_max_frame_size for pipe in self.socket._writable)
+
+def _accepted_count(sender: Sender, messages: list[Message], max_size: int) -> int:
+    """Return how many of the first messages a socket accepts for a bulk write."""
+    for ahead, message in enumerate(messages):
+        size = message_size(message)
+        if size > max_size or not sender.accepts(frames_of(message), size, ahead):
+            return ahead
+    return len(messages)
 
 
 class Route:
@@ -198,11 +201,11 @@ class Route:
     def _batch_size(self) -> int:
         target = self.target.socket
         # A receiver in the same event loop must get its turn before a target that drops has filled its queue.
-        size: int = min(target.sndhwm or _MAX_BATCH, _MAX_BATCH)
+        size = min(target.sndhwm or _MAX_BATCH, _MAX_BATCH)
         if self.capture is not None and isinstance(target, BalancedSender):
             # A message that was copied but not forwarded would be copied again by the next proxy.
             with self.target.loop:
-                room = sum(pipe.room for pipe in islice(target._writable, size))
+                room = target.bulk_room().messages
             size = max(1, min(size, room))
         return size
 

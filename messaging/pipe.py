@@ -234,6 +234,23 @@ class Pipe:
         """How many more messages fit in the outbox."""
         return self._capacity - len(self.outbox)
 
+    @property
+    def free_bytes(self) -> int:
+        """How many more bytes of large messages fit in the outbox."""
+        return self._limits.sent_bytes - self._large_bytes
+
+    @property
+    def is_easily_overrun(self) -> bool:
+        """Whether the peer is in this process, where batches would fill its queue before it gets the GIL."""
+        return self.endpoint.startswith("inproc://") and self._limits.sent < sys.maxsize
+
+    def cork(self) -> bool:
+        """Hold what is written until the caller calls `flush`; return False if a flush is scheduled anyway."""
+        if self._scheduled:
+            return False
+        self._scheduled = True
+        return True
+
     def write(self, message: Message) -> bool:
         """Queue one message. The caller must check `full` first.
 

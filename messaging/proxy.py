@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from covey.errors import SocketClosed, UsageError
 from covey.marks import asynchronous
@@ -13,6 +13,7 @@ from covey.values import Value
 
 from .forwarding import End, Forwarder, Route
 from .reqrep import Req
+from .sending import Sender
 from .socket import Socket
 from .waiting import WaitQueue
 
@@ -90,7 +91,7 @@ class Proxy:
         routes = self._forwarder.routes
         sources = [route.source for route in routes]
         jobs = [self._forward(route) for route in routes]
-        jobs += [_wait_closed(route.target.socket) for route in routes if route.target not in sources]
+        jobs += [route.target.socket.wait_closed() for route in routes if route.target not in sources]
         if control is not None:
             jobs.append(self._handle_control(control))
         try:
@@ -109,14 +110,14 @@ class Proxy:
 
     async def _forward(self, route: Route) -> None:
         forwarder = self._forwarder
-        source = route.source.socket
+        source = route.source.receiver
         while not forwarder.is_stopped:
             if forwarder.is_paused:
                 await self._steered.wait()
             elif not route.has_messages:
-                await source._wait(source._readers)
+                await source.wait_readable()
             elif (full := route.full_end()) is not None and not _is_out_of_turn(full):
-                await full.socket._wait(full.socket._writers)
+                await cast("Sender", full.socket).wait_writable()
             else:
                 route.forward()
                 if route.has_messages:
@@ -137,14 +138,8 @@ class Proxy:
 def _is_out_of_turn(end: End) -> bool:
     """Return whether a socket without room is a REQ or REP that must receive first, so that sending raises."""
     if isinstance(end.socket, Req):
-        return bool(end.socket._writable)
+        return end.socket.is_out_of_turn
     return end.is_lockstep
-
-
-async def _wait_closed(socket: Socket) -> None:
-    """Raise SocketClosed once the socket is closed."""
-    while True:
-        await socket._wait(socket._connections.changed)
 
 
 @asynchronous

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from time import perf_counter
@@ -14,11 +14,12 @@ from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.zmtp.shared_encoder import SharedEncoder
 
+from .addressing import Broadcaster
 from .batching import PAUSE
 from .fan_out import FanOut
 from .pipe import LARGE, Pipe, any_large
 from .receiving import Receiver
-from .sending import AddressedSender, Payload, any_message, as_message, as_messages, as_payload
+from .sending import NO_ROOM, Payload, Room, any_message, as_message, as_messages, as_payload
 from .shared_options import Conflating
 from .subscriptions import SubscriptionTable, Topic, as_topic
 from .waiting import WaitQueue
@@ -63,7 +64,7 @@ def _in_chunks(messages: Iterable[Payload | Sequence[Payload]]) -> Iterator[list
         yield chunk
 
 
-class Publisher(AddressedSender):
+class Publisher(Broadcaster):
     """Base class of PUB and XPUB: tracks each peer's subscriptions and sends messages to the peers that match."""
 
     takes_subscriptions = True
@@ -139,7 +140,7 @@ class Publisher(AddressedSender):
         if self._connections.closed:
             self._check_open()
         while not self._distribute(message):
-            await self._wait_writable()
+            await self.wait_writable()
 
     def _queue(self, message: Message) -> bool:
         self._check_open()
@@ -222,8 +223,9 @@ class Publisher(AddressedSender):
         if not self._distribute(message):
             raise WouldBlock("a subscriber's queue is full")
 
-    def _distribute_without_run(self, message: Message) -> None:
-        """Write to the pipes, which the caller flushes. A run would take an iteration of the event loop."""
+    def write_one(self, frames: Sequence[bytes]) -> None:
+        """Write to the pipes, and not to a run, which would take an iteration of the event loop."""
+        message = as_message(frames)
         self._check_open()
         self.give_out()
         if not self._distribute(message, may_hold=False):
@@ -259,17 +261,23 @@ class Publisher(AddressedSender):
             self._batcher.queued(len(pipes))
         return True
 
-    def has_room_for(self, first_frame: bytes) -> bool:
-        """Return whether a message with this topic can be sent without waiting."""
-        return not (self._blocks_when_full and any(pipe.full for pipe in self._matching(first_frame)))
+    def _matcher(self) -> Callable[[bytes], Sequence[Pipe]]:
+        return self._not_matching if self.invert_matching else self._table.match
+
+    def _waits_for(self, pipe: Pipe) -> bool:
+        return self._blocks_when_full
+
+    def _runs(self, messages: list[Any]) -> Mapping[Pipe, list[Message]]:
+        everybody = self._table.everybody
+        if everybody is None or self._has_custom_routing:
+            return super()._runs(messages)
+        return dict.fromkeys(everybody, messages)
 
     def _recipients(self, topic: bytes) -> Sequence[Pipe]:
         """Return the peers that get the message that is being sent."""
-        return self._matching(topic) if self.invert_matching else self._table.match(topic)
+        return self._not_matching(topic) if self.invert_matching else self._table.match(topic)
 
-    def _matching(self, topic: bytes) -> Sequence[Pipe]:
-        if not self.invert_matching:
-            return self._table.match(topic)
+    def _not_matching(self, topic: bytes) -> Sequence[Pipe]:
         matching = set(self._table.match(topic))
         return [pipe for pipe in self._pipes if pipe not in matching]
 
@@ -456,6 +464,10 @@ class XPub(Publisher, Receiver[Any]):
     def chooses(self) -> bool:
         """Extend the check to `xpub_manual_last_value`."""
         return super().chooses() or self.xpub_manual_last_value
+
+    def bulk_room(self) -> Room:
+        """Take nothing with `xpub_manual_last_value`, where each `recv` changes who gets the next message."""
+        return NO_ROOM if self.xpub_manual_last_value else super().bulk_room()
 
     def _recipients(self, topic: bytes) -> Sequence[Pipe]:
         pipes = super()._recipients(topic)

@@ -6,7 +6,7 @@ message is one datagram, or two frames in a PGM stream, and every DISH does its 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -15,9 +15,10 @@ from covey.marks import fast_path, role
 from covey.options import Option
 from covey.transports.link import Message
 
+from .addressing import Broadcaster
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import EAGER_COLLECTIONS, AddressedSender, Payload, as_payload
+from .sending import EAGER_COLLECTIONS, Payload, as_payload
 from .waiting import WaitQueue
 
 if TYPE_CHECKING:
@@ -107,7 +108,7 @@ class GroupTable(Generic[P]):
 _MAX_GROUPS_PER_PEER = 100_000
 
 
-class Radio(AddressedSender):
+class Radio(Broadcaster):
     """Sends messages to the DISH peers that joined their group.
 
     ::
@@ -203,14 +204,22 @@ class Radio(AddressedSender):
         """Send to the group; return False, with nothing sent, if a full queue requires waiting."""
         self._check_open()
         pipes = self._table.members(message[0])
-        if any(pipe.full and self._must_wait(pipe) for pipe in pipes):
+        if any(pipe.full and self._waits_for(pipe) for pipe in pipes):
             return False
         for pipe in pipes:
             self.offer(pipe, message)
         self._batcher.queued(len(pipes))
         return True
 
-    def _must_wait(self, pipe: Pipe) -> bool:
+    def write_one(self, frames: Sequence[bytes]) -> None:
+        """Send `[group, body]` without waiting."""
+        group, body = frames
+        self.send_nowait(body, group)
+
+    def _matcher(self) -> Callable[[bytes], Collection[Pipe]]:
+        return self._table.members
+
+    def _waits_for(self, pipe: Pipe) -> bool:
         if self.xpub_nodrop:
             return True
         return pipe.properties is not None and pipe.properties.waits
@@ -332,7 +341,7 @@ class Dish(Receiver[bytes]):
         while not self._ready:
             self._refill()
             if not self._ready:
-                await self._wait_readable()
+                await self.wait_readable()
         entry = self._ready.popleft()
         group, body = getattr(entry, "entry", entry)
         return group_as_text(group), body

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from itertools import repeat
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from covey.errors import MultipartMessage, SocketClosed, UsageError, WouldBlock
@@ -12,6 +13,7 @@ from covey.transports.link import Message
 from covey.transports.zmtp.events import PeerProperties
 
 from .pipe import Pipe, ReceivedMessage, Tagged
+from .sending import UNLIMITED
 from .socket import Socket
 from .waiting import WaitQueue
 
@@ -65,7 +67,7 @@ class Receiver(Socket, Generic[Item]):
             except IndexError:
                 self._refill()
                 if not self._ready:
-                    await self._wait_readable()
+                    await self.wait_readable()
                 continue
             if type(message) is bytes:
                 return message
@@ -81,8 +83,8 @@ class Receiver(Socket, Generic[Item]):
         while not self._ready:
             self._refill()
             if not self._ready:
-                await self._wait_readable()
-        return self._unwrap(self._ready.popleft())
+                await self.wait_readable()
+        return self.unwrap(self._ready.popleft())
 
     @role("receives")
     async def recv_message(self) -> ReceivedMessage:
@@ -95,7 +97,7 @@ class Receiver(Socket, Generic[Item]):
         while not self._ready:
             self._refill()
             if not self._ready:
-                await self._wait_readable()
+                await self.wait_readable()
         return self._take_message()
 
     def recv_message_nowait(self) -> ReceivedMessage:
@@ -126,7 +128,7 @@ class Receiver(Socket, Generic[Item]):
     def _take_message(self) -> ReceivedMessage:
         entry = self._ready.popleft()
         peer = entry.peer if type(entry) is Tagged else None
-        return ReceivedMessage(self._unwrap(entry), peer)
+        return ReceivedMessage(self.unwrap(entry), peer)
 
     def recv_nowait(self) -> bytes:
         """Return the next message, which must have one frame, without waiting.
@@ -146,7 +148,7 @@ class Receiver(Socket, Generic[Item]):
         """
         if not self._ready:
             self._refill_or_raise()
-        return self._unwrap(self._ready.popleft())
+        return self.unwrap(self._ready.popleft())
 
     @role("receives")
     async def recv_many(self, limit: int = 1000) -> Sequence[Message]:
@@ -157,7 +159,7 @@ class Receiver(Socket, Generic[Item]):
         while not self._ready:
             self._refill()
             if not self._ready:
-                await self._wait_readable()
+                await self.wait_readable()
         if self.conflates():
             self._refill_from_every_peer()
         return self._take_many(limit)
@@ -188,7 +190,7 @@ class Receiver(Socket, Generic[Item]):
     def _take_many(self, limit: int) -> Sequence[Message]:
         ready = self._ready
         if self.wraps_entries():
-            opened = [self._unwrap(ready.popleft()) for _ in range(min(limit, len(ready)))]
+            opened = [self.unwrap(ready.popleft()) for _ in range(min(limit, len(ready)))]
             return [frames[0] if len(frames) == 1 else frames for frames in opened]
         if len(ready) <= limit:
             batch = list(ready)
@@ -215,10 +217,44 @@ class Receiver(Socket, Generic[Item]):
         except SocketClosed:
             raise StopAsyncIteration from None
 
+    # -- for proxies and `covey.blocking`, which read ahead ----------------------------------------------
+
+    def take_entries(self, limit: int = UNLIMITED) -> list[Any]:
+        """Remove up to `limit` messages that have arrived, and return them as they are stored; see `unwrap`.
+
+        Raises:
+            SocketClosed: the socket is closed and has no more messages.
+        """
+        if not self._ready:
+            self._refill()
+        ready = self._ready
+        if not ready:
+            self._check_open()
+        if len(ready) > limit:
+            return [*map(deque.popleft, repeat(ready, limit))]
+        entries = [*ready]
+        ready.clear()
+        return entries
+
+    def put_back_entries(self, entries: Sequence[Any]) -> None:
+        """Undo `take_entries`, so that the next calls receive these messages."""
+        self._ready.extendleft(reversed(entries))
+        self._readers.wake(len(entries))
+
+    @property
+    def has_unchecked(self) -> bool:
+        """Whether `can_receive` may count messages whose topic or group was cancelled."""
+        return self._unchecked is not None
+
+    def drop_unwanted(self) -> None:
+        """Drop such messages up to the next wanted one."""
+        if not self._ready:
+            self._refill()
+
     # -- from the inboxes ---------------------------------------------------------------------------------
 
     def _single_frame(self, message: Any) -> bytes:
-        frames = self._unwrap(message)
+        frames = self.unwrap(message)
         if len(frames) == 1:
             return frames[0]
         self._ready.appendleft(message)
@@ -229,14 +265,16 @@ class Receiver(Socket, Generic[Item]):
         """Return whether inbox entries wrap their messages and must be unwrapped."""
         return self.peer_info
 
-    def _unwrap(self, entry: Any) -> list[bytes]:
+    def unwrap(self, entry: Any) -> list[bytes]:
+        """Return the frames of a stored message, which then counts as received."""
         return self._deliver(entry.entry if type(entry) is Tagged else entry)
 
     def _deliver(self, message: Any) -> list[bytes]:
         """Return the frames of an inbox entry."""
         return [message] if type(message) is bytes else message
 
-    async def _wait_readable(self) -> None:
+    async def wait_readable(self) -> None:
+        """Wait until a message may have arrived."""
         await self._wait(self._readers)
         if self._readers and self._waiting_messages() > 1:
             self._readers.wake(1)  # Messages that arrived after this wake-up did not wake another task.

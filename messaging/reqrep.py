@@ -72,7 +72,7 @@ class _Lockstep(Receiver[Any]):
         while not self._ready:
             self._refill()
             if not self._ready:
-                await self._wait_readable()
+                await self.wait_readable()
         message = self._ready.popleft()
         return message if type(message) is bytes else self._single_frame(message)
 
@@ -102,6 +102,7 @@ class Req(Probing, BalancedSender, _Lockstep):
     peer_types = frozenset(("REP", "ROUTER"))
     sends_identity = True
     _may_bypass_push = False  # Each request needs an envelope, and changes the state.
+    writes_in_bulk = False
 
     req_correlate = Option(False, "Number the requests, so that late replies are recognized.", number=52)
     req_relaxed = Option(False, "A new request may be sent before the previous reply has arrived.", number=53)
@@ -174,6 +175,11 @@ class Req(Probing, BalancedSender, _Lockstep):
         """Whether a request may be sent, and a peer can take it."""
         may_request = self.req_relaxed or not self._waiting
         return super().can_send and may_request
+
+    @property
+    def is_out_of_turn(self) -> bool:
+        """Whether a peer has room, but the reply must be received first."""
+        return super().can_send and not self.can_send
 
     def awaits(self, pipe: Pipe) -> bool:
         """Return whether a reply from that peer is outstanding."""

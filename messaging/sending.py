@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from time import perf_counter
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
 from covey.marks import fast_path, role
@@ -33,7 +33,37 @@ _INVALID_MESSAGE = (TypeError, ValueError, NotSupportedByType)
 EAGER_COLLECTIONS = frozenset({list, tuple, deque, set, frozenset, type({}.values())})
 """All messages in these exist already, so they may be read in bulk. Any other iterable may reuse one buffer."""
 
+_MAX_BULK_PEERS = 64
+"""The peers whose room is added up for a bulk write. Examining more would cost more than a short one saves."""
+UNLIMITED: Final = sys.maxsize
+
 Payload = bytes | bytearray | memoryview
+
+
+class Room(NamedTuple):
+    """What a socket takes in one bulk write."""
+
+    messages: int
+    total_size: int
+    """Bytes of all its large messages."""
+    max_size: int
+    """Bytes of each message."""
+
+
+NO_ROOM: Final = Room(0, 0, 0)
+
+
+class SendsFrames(Protocol):
+    """A socket whose messages may have several frames."""
+
+    def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
+        """Send a message, or raise WouldBlock."""
+        ...
+
+
+def free_bytes_of(pipes: Iterable[Pipe]) -> int:
+    """Return how many bytes each of the pipes accepts before it reaches its high-water mark."""
+    return min((pipe.free_bytes for pipe in pipes), default=UNLIMITED)
 
 
 def as_payload(data: Payload) -> bytes:
@@ -74,13 +104,50 @@ def as_message(frames: Sequence[Payload]) -> Message:
 
 
 class Sender(Socket):
-    """A socket whose sends may have to wait for room."""
+    """A socket whose sends may have to wait for room.
+
+    Proxies and the batches of `covey.blocking` send through `bulk_room`, `accepts`, `write_many` and `write_one`. There
+    a group or routing id is a message's first frame.
+    """
+
+    writes_in_bulk = True
+    """Whether the type has `write_many`."""
+    takes_single_frames = True
+    """Whether a bulk write takes any single frame, so that `accepts` need not be asked."""
+    takes_any_frames = True
+    """The same for several frames."""
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
         self._writers = WaitQueue()
 
-    async def _wait_writable(self) -> None:
+    def has_room_for(self, first_frame: bytes) -> bool:
+        """Return whether a message that begins with this frame can be sent without waiting."""
+        return self.can_send
+
+    def bulk_room(self) -> Room:
+        """Return what `write_many` takes now. Sent singly, none of those messages would wait or fail."""
+        raise NotImplementedError
+
+    def accepts(self, frames: Sequence[bytes], size: int, ahead: int) -> bool:
+        """Return whether a message of `size` bytes may follow `ahead` others in a bulk write. Any thread may ask."""
+        return True
+
+    def write_many(self, messages: list[Any], *, has_large: bool = False) -> int:
+        """Queue accepted messages with one write for each peer; return how many, which is all if there is room.
+
+        Args:
+            messages: at least one, each `bytes` or a list of several frames.
+            has_large: whether one of them may have `LARGE` bytes or more.
+        """
+        raise NotImplementedError
+
+    def write_one(self, frames: Sequence[bytes]) -> None:
+        """Queue a message in its pipes, with the errors of `send_multipart_nowait`."""
+        cast("SendsFrames", self).send_multipart_nowait(frames)
+
+    async def wait_writable(self) -> None:
+        """Wait until there may be more room."""
         await self._wait(self._writers)
 
     async def _yield_and_queue(self, queue: Callable[[], bool]) -> None:
@@ -88,7 +155,7 @@ class Sender(Socket):
         if await self._batcher.let_loop_run(queue):
             return
         while not queue():
-            await self._wait_writable()
+            await self.wait_writable()
 
     async def _send_in_chunks(
         self, messages: Iterable[T], queue_chunk: Callable[[list[T]], bool], length: int
@@ -108,7 +175,7 @@ class Sender(Socket):
                 await self._yield_and_queue(partial(queue_chunk, chunk))
                 continue
             while not queue_chunk(chunk):
-                await self._wait_writable()
+                await self.wait_writable()
         return count
 
     def socket_closed(self, error: SocketClosed) -> None:
@@ -156,16 +223,6 @@ class AddressedSender(Sender):
 
         return await self._send_in_chunks(messages, queue_chunk, _ADDRESSED_CHUNK)
 
-    def _write_or_drop(self, pipe: Pipe, run: list[Message], *, has_large: bool = False) -> None:
-        """Write messages to a peer until its queue is full; drop and count the rest."""
-        sent = 0
-        while sent < len(run) and not pipe.full:
-            part = run[sent : sent + max(1, pipe.room)]
-            pipe.write_many(part, has_large=has_large)
-            sent += len(part)
-        if sent < len(run):
-            self.count_dropped(pipe, len(run) - sent, "the receiver's queue is full")
-
 
 class BalancedSender(Sender):
     """A socket that sends to one peer at a time: `send`, `send_multipart`, `send_many`."""
@@ -207,7 +264,7 @@ class BalancedSender(Sender):
             await self._yield_and_queue(partial(self._queue, message))
             return
         while not self._push(message):
-            await self._wait_writable()
+            await self.wait_writable()
         self._batcher.queued()
 
     @role("sends")
@@ -224,7 +281,7 @@ class BalancedSender(Sender):
             await self._yield_and_queue(partial(self._queue, message))
             return
         while not self._push(message):
-            await self._wait_writable()
+            await self.wait_writable()
         self._batcher.queued()
 
     @fast_path("send")
@@ -292,7 +349,7 @@ class BalancedSender(Sender):
                 await self._yield_and_queue(partial(self._queue, message))
                 continue
             while not self._push(message):
-                await self._wait_writable()
+                await self.wait_writable()
             self._batcher.queued()
         return count
 
@@ -397,19 +454,41 @@ class BalancedSender(Sender):
         if not pipe.full:  # The write has flushed it.
             self.pipe_writable(pipe)
 
+    def bulk_room(self) -> Room:
+        """Return the room of all peers together."""
+        pipes = [*islice(self._writable, _MAX_BULK_PEERS)]
+        has_more = len(self._writable) > _MAX_BULK_PEERS
+        count = _MAX_BULK_PEERS if has_more else sum(pipe.room for pipe in pipes)
+        max_size = min((pipe.peer_max_frame_size or UNLIMITED for pipe in pipes), default=0)
+        return Room(count, free_bytes_of(pipes), max_size)
+
+    def write_one(self, frames: Sequence[bytes]) -> None:
+        """Queue a message for the next peer."""
+        self.send_multipart_nowait(frames)
+
+    def write_many(self, messages: list[Any], *, has_large: bool = False) -> int:
+        """Deal messages out round-robin, as long as a peer has room."""
+        writable = self._writable
+        self._only = None
+        sent = 0
+        while writable and sent < len(messages):
+            pipes = [*islice(writable, len(messages) - sent)]
+            rounds = max(1, min(pipe.room for pipe in pipes))
+            part = messages[sent : sent + rounds * len(pipes)]
+            sent += len(part)
+            writable.rotate(-len(part))
+            for turn, pipe in enumerate(pipes):
+                pipe.write_many(part[turn :: len(pipes)], has_large=has_large)
+                if pipe.full and pipe in writable:
+                    writable.remove(pipe)
+        return sent
+
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""
         self._check_open()
-        pipes = self._writable
-        writes_in_bulk = self._may_bypass_push and len(pipes) == 1
-        if writes_in_bulk and not any_large(messages):
-            pipe = pipes[0]
-            part = messages[: max(1, pipe.room)]
-            pipe.write_many(part)
-            self._only = None
-            if pipe.full:
-                pipes.clear()
-            return len(part)
+        has_one_peer = self._may_bypass_push and len(self._writable) == 1
+        if has_one_peer and not any_large(messages):
+            return self.write_many(messages)
         for count, message in enumerate(messages):
             if not self._push(message):
                 return count

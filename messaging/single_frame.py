@@ -13,10 +13,11 @@ from covey.options import Option
 from covey.security.mechanism import Security
 from covey.transports.link import Message
 
+from .addressing import RoutedSender
 from .pair import Pair
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import AddressedSender, BalancedSender, Payload, any_message, as_message, as_payload
+from .sending import BalancedSender, Payload, any_message, as_message, as_payload
 from .shared_options import Hiccup, SendsHello
 from .socket import Socket
 
@@ -36,6 +37,12 @@ def single_frame_only(socket: Socket, pipe: Pipe, messages: list[Message]) -> li
 
 class SingleFrameSender(BalancedSender):
     """Sends single-frame messages to its peers round-robin."""
+
+    takes_any_frames = False
+
+    def accepts(self, frames: Sequence[bytes], size: int, ahead: int) -> bool:
+        """Return whether the message has one frame."""
+        return len(frames) == 1
 
     @fast_path("send_multipart")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
@@ -113,7 +120,7 @@ class Channel(SingleFrameSender, SingleFrameReceiver, Pair):
     peer_types = frozenset(("CHANNEL",))
 
 
-class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
+class NumberedPeers(SendsHello, RoutedSender, Receiver[tuple[int, bytes]]):
     """Receives `(routing_id, data)` and sends `data` to a routing id."""
 
     disconnect_msg = Option(b"", "Delivered as if from the peer when it disconnects.", number=111)
@@ -178,6 +185,14 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
             self._batcher.queue_yielding()
         if not self._route(routing_id, as_payload(data)):
             raise WouldBlock(f"the queue of peer {routing_id} is full")
+
+    def write_one(self, frames: Sequence[bytes]) -> None:
+        """Send `[routing id, body]` without waiting."""
+        routing_id, body = frames
+        self.send_nowait(body, routing_id=int.from_bytes(routing_id))
+
+    def _pipe_of(self, routing_id: bytes) -> Pipe | None:
+        return self._routes.get(int.from_bytes(routing_id))
 
     def _route(self, number: int, message: bytes) -> bool:
         self._check_open()

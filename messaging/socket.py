@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket as system
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
@@ -250,6 +250,16 @@ class Socket(SocketType):
     def can_send(self) -> bool:
         """Whether a message can be sent without waiting."""
         return False
+
+    @property
+    def pipes(self) -> Collection[Pipe]:
+        """The queues of the socket's peers."""
+        return self._pipes
+
+    async def wait_closed(self) -> None:
+        """Raise SocketClosed once the socket is closed."""
+        while True:
+            await self._wait(self._connections.changed)
 
     def only_link(self) -> Link | None:
         """Return the connection to the only peer; None if there are several peers or no connection is ready."""

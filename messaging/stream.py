@@ -12,9 +12,10 @@ from covey.marks import fast_path
 from covey.options import Option
 from covey.transports.link import Message
 
+from .addressing import RoutedSender
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import AddressedSender, Payload, as_message
+from .sending import Payload, as_message
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from .option_types import Arguments
 
 
-class Stream(AddressedSender, Receiver[list[bytes]]):
+class Stream(RoutedSender, Receiver[list[bytes]]):
     """Exchanges raw bytes with programs that do not use ZMTP, as messages `[routing id, bytes]`.
 
     A received message with an empty second frame means that the connection opened or closed. Sending one closes the
@@ -125,6 +126,14 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
             self._batcher.queue_yielding()
         if not self._route(frames):
             raise WouldBlock("the connection's queue is full")
+
+    def accepts(self, frames: Sequence[bytes], size: int, ahead: int) -> bool:
+        """Keep an empty body, which closes the connection, out of a bulk write."""
+        has_body = len(frames) == 2 and len(frames[1]) > 0
+        return has_body and super().accepts(frames, size, ahead)
+
+    def _pipe_of(self, routing_id: bytes) -> Pipe | None:
+        return self._routes.get(routing_id)
 
     def _route(self, frames: Sequence[Payload]) -> bool:
         self._check_open()

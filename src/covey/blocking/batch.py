@@ -81,7 +81,7 @@ class Batch(list[Any]):
     """
 
     __slots__ = (
-        "_asks_outlet",
+        "_accepts",
         "_burst_length",
         "_checked_length",
         "_free_bytes",
@@ -102,7 +102,8 @@ class Batch(list[Any]):
     def __init__(self, loop: Loop, outlet: Outlet) -> None:
         self.loop = loop
         self._outlet = outlet
-        self._asks_outlet = not outlet.takes_any_frames
+        sender = outlet.sender
+        self._accepts = None if sender is None or sender.takes_any_frames else sender.accepts
         self._burst_length = 0
         self._checked_length = 0
         self.last_sent = 0.0
@@ -131,7 +132,7 @@ class Batch(list[Any]):
             size += len(frame)
         if size > self._max_size:
             return False
-        if self._asks_outlet and not self._outlet.accepts(frames, size, ahead):
+        if self._accepts is not None and not self._accepts(frames, size, ahead):
             return False
         if size >= SMALL:
             if size >= self._free_bytes:
@@ -158,7 +159,7 @@ class Batch(list[Any]):
         if remaining <= 0:
             return is_long
         if not self.limit:
-            saved_writes = (remaining - 1) * max(1, self._outlet.peer_count)
+            saved_writes = (remaining - 1) * max(1, len(self._outlet.socket.pipes))
             return remaining > 1 and (is_long or saved_writes >= _MIN_SAVED_WRITES)
         # Messages join without reading the clock, so a slow stream would otherwise confirm each prediction.
         if now - self._opened_at > len(self) * MAX_GAP:
@@ -199,7 +200,8 @@ class Batch(list[Any]):
 
     def open(self) -> None:
         """Let messages join, as far as the socket has room for them."""
-        if self or self._outlet.socket.closed:
+        sender = self._outlet.sender
+        if self or sender is None:
             return
         count, free_bytes, max_size = self._outlet.room()
         if count <= 1:
@@ -213,7 +215,7 @@ class Batch(list[Any]):
             return
         self._free_bytes = min(free_bytes, _MAX_BYTES)
         self._max_size = min(max_size, _MAX_SIZE)
-        self.small = min(max_size, SMALL) if self._outlet.takes_single_frames else 0
+        self.small = min(max_size, SMALL) if sender.takes_single_frames else 0
         self._thread = _get_ident()
         # The message that fills the queues is sent alone, so that `can_send` holds while a batch is open.
         self.limit = min(count - 1, _MAX_MESSAGES)
@@ -253,7 +255,9 @@ class Batch(list[Any]):
         messages = self.copy()  # Another thread may still be appending one.
         has_large = self._has_large
         self._has_large = False
-        del self[: self._outlet.write(messages, has_large=has_large)]
+        sender = self._outlet.sender
+        assert sender is not None  # Other sockets have no batches.
+        del self[: sender.write_many(messages, has_large=has_large)]
         if self:
             self._has_large = True
         self._burst_length = min(self._burst_length + len(messages), _MAX_BURST_LENGTH)

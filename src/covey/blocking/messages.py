@@ -10,7 +10,7 @@ from functools import partial
 from numbers import Integral
 from time import monotonic
 from types import GeneratorType
-from typing import Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from covey.durations import check_duration
 from covey.errors import MultipartMessage, NoRoute, SocketClosed, WouldBlock
@@ -22,6 +22,15 @@ from .batch import SMALL
 from .bursts import MAX_GAP
 from .socket import BlockingSocket
 
+if TYPE_CHECKING:
+    from collections import deque
+
+    from covey.messaging.radio_dish import Radio
+    from covey.messaging.receiving import Receiver
+    from covey.messaging.socket import Socket
+
+    from .program import Program
+
 T = TypeVar("T")
 LAZY_ITERATORS: Final = frozenset({GeneratorType, map, filter})
 """Reading one of these runs the application's code."""
@@ -30,8 +39,18 @@ _NO_WAIT: Final[Any] = object()
 _ROUTING_IDS: Final = range(1 << 32)
 
 
+class _Wrapper(Protocol):
+    """The socket of `covey.blocking` whose methods these functions become."""
+
+    _fast: BlockingSocket[Socket]
+    _inner: Receiver[Any]
+    """Only the methods that receive depend on its type."""
+    _program: Program
+    _received: deque[Message]
+
+
 def _make_send(default_timeout: Any = None) -> Callable[..., None]:
-    def send(self: Any, data: Any, *, timeout: float | None = default_timeout) -> None:
+    def send(self: _Wrapper, data: Any, *, timeout: float | None = default_timeout) -> None:
         fast = self._fast
         batch = fast.batch
         if type(data) is bytes:
@@ -48,7 +67,7 @@ def _make_send(default_timeout: Any = None) -> Callable[..., None]:
 
 
 def _make_send_multipart(default_timeout: Any = None) -> Callable[..., None]:
-    def send_multipart(self: Any, frames: Any, *, timeout: float | None = default_timeout) -> None:
+    def send_multipart(self: _Wrapper, frames: Any, *, timeout: float | None = default_timeout) -> None:
         if type(frames) in (list, tuple) and self._fast.batch.add(frames):
             return
         # The application's code may produce the frames, so they are read outside the lock.
@@ -61,15 +80,15 @@ def _make_send_multipart(default_timeout: Any = None) -> Callable[..., None]:
 
 def _make_send_to_group(default_timeout: Any = None) -> Callable[..., None]:
     def send(
-        self: Any, data: Any, group: str | bytes = "", *, timeout: float | None = default_timeout
+        self: _Wrapper, data: Any, group: str | bytes = "", *, timeout: float | None = default_timeout
     ) -> None:
-        _send(self, self._inner._as_message(data, group), timeout)
+        _send(self, cast("Radio", self._inner)._as_message(data, group), timeout)
 
     return send
 
 
 def _make_send_to_peer(default_timeout: Any = None) -> Callable[..., None]:
-    def send(self: Any, data: Any, *, routing_id: int, timeout: float | None = default_timeout) -> None:
+    def send(self: _Wrapper, data: Any, *, routing_id: int, timeout: float | None = default_timeout) -> None:
         body = as_payload(data)
         if not isinstance(routing_id, Integral) or int(routing_id) not in _ROUTING_IDS:
             raise NoRoute(routing_id)
@@ -78,8 +97,8 @@ def _make_send_to_peer(default_timeout: Any = None) -> Callable[..., None]:
     return send
 
 
-def _send(self: Any, frames: Sequence[bytes], timeout: float | None) -> None:
-    fast: BlockingSocket[Any] = self._fast
+def _send(self: _Wrapper, frames: Sequence[bytes], timeout: float | None) -> None:
+    fast = self._fast
     if fast.batch.add(frames):
         return
     if timeout is _NO_WAIT:
@@ -90,10 +109,10 @@ def _send(self: Any, frames: Sequence[bytes], timeout: float | None) -> None:
 
 
 def _make_recv() -> Callable[..., bytes]:
-    def recv(self: Any, *, timeout: float | None = None) -> bytes:
+    def recv(self: _Wrapper, *, timeout: float | None = None) -> bytes:
         fast = self._fast
         if fast.is_lockstep and timeout is None:
-            body: bytes | None = fast.exchange_receive()
+            body = fast.exchange_receive()
             if body is not None:
                 return body
         try:
@@ -112,9 +131,9 @@ def _make_recv() -> Callable[..., bytes]:
     return recv
 
 
-def _single_frame_of_entry(self: Any, timeout: float | None) -> bytes:
+def _single_frame_of_entry(self: _Wrapper, timeout: float | None) -> bytes:
     entry = _next_entry(self, timeout)
-    frames: list[bytes] = self._inner._unwrap(entry)
+    frames = self._inner.unwrap(entry)
     if len(frames) > 1:
         self._fast.entries.appendleft(entry)
         raise MultipartMessage(len(frames))
@@ -122,7 +141,7 @@ def _single_frame_of_entry(self: Any, timeout: float | None) -> bytes:
 
 
 def _make_recv_multipart() -> Callable[..., list[bytes]]:
-    def recv_multipart(self: Any, *, timeout: float | None = None) -> list[bytes]:
+    def recv_multipart(self: _Wrapper, *, timeout: float | None = None) -> list[bytes]:
         message = _next_message(self, timeout)
         return [message] if isinstance(message, bytes) else message
 
@@ -132,7 +151,7 @@ def _make_recv_multipart() -> Callable[..., list[bytes]]:
 def _make_recv_with_group() -> Callable[..., tuple[str, bytes]]:
     from covey.messaging.radio_dish import group_as_text
 
-    def recv_with_group(self: Any, *, timeout: float | None = None) -> tuple[str, bytes]:
+    def recv_with_group(self: _Wrapper, *, timeout: float | None = None) -> tuple[str, bytes]:
         entry = _next_entry(self, timeout)
         group, body = getattr(entry, "entry", entry)
         return group_as_text(group), body
@@ -141,14 +160,14 @@ def _make_recv_with_group() -> Callable[..., tuple[str, bytes]]:
 
 
 def _make_recv_from(as_sender: Callable[[bytes], object]) -> Callable[..., tuple[object, bytes]]:
-    def recv_from(self: Any, *, timeout: float | None = None) -> tuple[object, bytes]:
+    def recv_from(self: _Wrapper, *, timeout: float | None = None) -> tuple[object, bytes]:
         sender, body = cast("list[bytes]", _next_message(self, timeout))
         return as_sender(sender), body
 
     return recv_from
 
 
-def next_item(self: Any, *, timeout: float | None = None) -> Message:
+def next_item(self: _Wrapper, *, timeout: float | None = None) -> Message:
     """Return the next message like `next(...)`, but wait for at most `timeout` seconds.
 
     Raises:
@@ -168,8 +187,8 @@ def next_item(self: Any, *, timeout: float | None = None) -> Message:
     return [message] if isinstance(message, bytes) and self._inner.iterates_multipart else message
 
 
-def _next_message(self: Any, timeout: float | None) -> Message:
-    fast: BlockingSocket[Any] = self._fast
+def _next_message(self: _Wrapper, timeout: float | None) -> Message:
+    fast = self._fast
     if fast.received and timeout is None:
         try:
             return fast.received.popleft()
@@ -178,12 +197,12 @@ def _next_message(self: Any, timeout: float | None) -> Message:
     return _call_socket(self, lambda: fast.next_message(timeout), timeout)
 
 
-def _next_entry(self: Any, timeout: float | None) -> Any:
-    fast: BlockingSocket[Any] = self._fast
+def _next_entry(self: _Wrapper, timeout: float | None) -> Any:
+    fast = self._fast
     return _call_socket(self, lambda: fast.next_entry(timeout), timeout)
 
 
-def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) -> T:
+def _call_socket(self: _Wrapper, function: Callable[[], T], timeout: float | None) -> T:
     """Call a function of the socket, and convert its errors."""
     check_duration("timeout", timeout)
     self._program.check()

@@ -18,7 +18,9 @@ from covey import timers
 from covey.errors import SocketClosed, StateError, WouldBlock
 from covey.internals import socket_pair
 from covey.messaging.pipe import ReceivedMessage, Tagged
+from covey.messaging.receiving import Receiver
 from covey.messaging.reqrep import Rep, Req
+from covey.messaging.sending import Sender
 from covey.messaging.socket import Socket
 from covey.native import POLLIN, native
 from covey.transports.link import Message
@@ -26,7 +28,7 @@ from covey.transports.stream import StreamLink
 
 from .batch import Batch, note_wait, open_batches, send_own_batches
 from .loop import Loop
-from .outlets import outlet_of
+from .outlets import Outlet
 
 S = TypeVar("S", bound=Socket)
 T = TypeVar("T")
@@ -73,9 +75,14 @@ class BlockingSocket(Generic[S]):
         self.interruption: Callable[[], Exception] | None = None
         self.received: deque[Message] = deque()
         self.entries: deque[Any] = deque()
-        self._outlet = outlet_of(self.socket)
+        self._outlet = Outlet(self.socket)
         self.batch = Batch(loop, self._outlet)
         self.is_lockstep = isinstance(self.socket, (Req, Rep))
+        self._receives = isinstance(self.socket, Receiver)
+        # These are the same socket, for the calls that only some types get.
+        self._sender = cast("Sender", self.socket)
+        self._receiver = cast("Receiver[Any]", self.socket)
+        self._lockstep = cast("Req | Rep", self.socket)
         self._link: StreamLink | None = None
         self._direct = -1
         self._poller: Any = None
@@ -154,14 +161,13 @@ class BlockingSocket(Generic[S]):
 
     def _send_later(self, frames: Sequence[bytes], timeout: float | None) -> None:
         """Wait for room, and send a message."""
-        socket: Any = self.socket
 
         async def send() -> None:
             while True:
                 try:
                     return self._send_alone(frames)
                 except WouldBlock:
-                    await socket._wait(socket._writers)
+                    await self._sender.wait_writable()
 
         try:
             self.run(send, timeout)
@@ -200,14 +206,14 @@ class BlockingSocket(Generic[S]):
             if body is not None:
                 return body
         if not self.is_lockstep and not self.received and self.wraps_entries():
-            frames: list[bytes] = cast("Any", self.socket)._unwrap(self.next_entry(timeout))
+            frames = self._receiver.unwrap(self.next_entry(timeout))
             return frames[0] if len(frames) == 1 else frames
         message: Message = self._take(self.received, timeout)
         return message
 
     def wraps_entries(self) -> bool:
         """Return whether messages are read ahead into `entries`, for `next_entry`."""
-        return not self.is_lockstep and cast("Any", self.socket).wraps_entries()
+        return not self.is_lockstep and self._receiver.wraps_entries()
 
     def next_entry(self, timeout: float | None = None) -> Any:
         """Return the next message as the socket has stored it; see `receive`."""
@@ -224,7 +230,7 @@ class BlockingSocket(Generic[S]):
                 pass
 
     def _read_ahead(self, queue: deque[Any], timeout: float | None) -> None:
-        socket: Any = self.socket
+        socket = self._receiver
         began = monotonic()
         try:
             if not socket.can_receive:
@@ -236,7 +242,7 @@ class BlockingSocket(Generic[S]):
                     self._fill(queue)
         except BaseException:  # Ctrl-C
             if self.is_lockstep and queue:
-                socket.give_back(queue.popleft())
+                self._lockstep.give_back(queue.popleft())
             raise
         if len(queue) > 1 and self.loop.has_waiter:
             self.loop.wake()  # A waiting thread cannot see what this one has read ahead.
@@ -244,21 +250,13 @@ class BlockingSocket(Generic[S]):
 
     def _fill(self, queue: deque[Any]) -> None:
         """Move the socket's messages to `received` or `entries`."""
-        socket: Any = self.socket
-        if queue is self.received:
-            queue.extend(socket.recv_many_nowait())
-            return
-        if not socket._ready:
-            socket._refill()
-        if not socket._ready:
-            socket._check_open()
-        queue.extend(socket._ready)
-        socket._ready.clear()
+        socket = self._receiver
+        queue.extend(socket.recv_many_nowait() if queue is self.received else socket.take_entries())
 
     def put_back(self, message: Message) -> None:
         """Put a received message back, so that the next call returns it."""
         if self.is_lockstep:
-            cast("Any", self.socket).give_back(message)
+            self._lockstep.give_back(message)
         else:
             self.received.appendleft(message)
 
@@ -277,18 +275,16 @@ class BlockingSocket(Generic[S]):
                 raise WouldBlock("every peer's queue is full, or there is no peer")
             self.batch.send()
         if self.received or self.entries:
-            with self.loop.lock, suppress(IndexError):  # Another thread may take the last one.
+            with self.loop.lock:
                 for queue in (self.entries, self.received):
-                    while queue:
-                        cast("Any", self.socket)._ready.appendleft(queue.pop())
+                    self._receiver.put_back_entries(_take_all(queue))
 
     def exchange_send(self, data: bytes) -> bool:
         """Send a request or reply if that is possible immediately; return False if `send` must be used."""
         if self.interruption is not None:
             return False
-        socket: Any = self.socket
         with self.loop.lock:  # This path needs no running loop.
-            return socket.exchange_send(data)  # type: ignore[no-any-return]
+            return self._lockstep.exchange_send(data)
 
     def exchange_receive(self, timeout: float | None = None) -> bytes | None:
         """Wait for the only peer's reply, or its next request.
@@ -299,13 +295,13 @@ class BlockingSocket(Generic[S]):
         This is a fast path for the simplest case of `next_message`.
         """
         loop = self.loop
-        socket: Any = self.socket
+        socket = self._lockstep
         answer: Any = None
         if open_batches:
             send_own_batches()
         try:
             with loop.lock:
-                link: StreamLink | None = socket.exchange_link()
+                link = socket.exchange_link()
                 if link is None or link is not self._link:
                     return None
                 if self._direct < 0 or self.interruption is not None:
@@ -333,13 +329,13 @@ class BlockingSocket(Generic[S]):
         if self.wraps_entries():
             entry = self.next_entry(timeout)
             peer = entry.peer if type(entry) is Tagged else None
-            return ReceivedMessage(cast("Any", self.socket)._unwrap(entry), peer)
+            return ReceivedMessage(self._receiver.unwrap(entry), peer)
         with self.loop:
             self.loop.run_pending()
         if not self.wait(CAN_RECEIVE, timeout):
             raise WouldBlock("no message arrived in time")
         with self.loop:
-            return cast("Any", self.socket).recv_message_nowait()  # type: ignore[no-any-return]
+            return self._receiver.recv_message_nowait()
 
     # -- both ---------------------------------------------------------------------------------------------
 
@@ -356,12 +352,11 @@ class BlockingSocket(Generic[S]):
 
     def drop_unwanted(self) -> None:
         """Drop the next messages if their topic or group was cancelled, because `state` would report them."""
-        socket: Any = self.socket
-        if getattr(socket, "_unchecked", None) is None or self.interruption is not None:
+        if not (self._receives and self._receiver.has_unchecked) or self.interruption is not None:
             return
         with self.loop:
-            if not (self.received or self.entries or socket._ready):
-                socket._refill()
+            if not (self.received or self.entries):
+                self._receiver.drop_unwanted()
 
     def poll_events(self, *, has_work: bool = False) -> int:
         """Read what has arrived, and return the state. `has_work` says that the event loop is known to have work."""
@@ -608,11 +603,20 @@ class BlockingSocket(Generic[S]):
             try:
                 async with timers.timeout(limit / 1000 if limit > 0 else None):
                     while self.batch:
-                        await cast("Any", self.socket)._wait_writable()
+                        await self._sender.wait_writable()
                         self.batch.write()
             except (TimeoutError, SocketClosed):
                 return False
         return not self.batch
+
+
+def _take_all(queue: deque[T]) -> list[T]:
+    """Empty a queue from its end, because other threads may be taking its first items meanwhile."""
+    items = []
+    with suppress(IndexError):
+        while True:
+            items.append(queue.pop())
+    return items[::-1]
 
 
 class Signal:

@@ -19,6 +19,8 @@ from zmq.error import ContextTerminated, ZMQError
 import covey
 from covey.blocking.socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 from covey.errors import WouldBlock
+from covey.messaging.dealer_router import Router
+from covey.messaging.socket import Socket
 from covey.security.null import Null
 from covey.transports import socket_pairs
 from covey.transports.zmtp.events import PeerProperties
@@ -45,7 +47,6 @@ _CLASSES = {
 # Operations on enums take ten times as long.
 _DONTWAIT = int(Flag.DONTWAIT)
 _SNDMORE = int(Flag.SNDMORE)
-_ROUTER = int(SocketType.ROUTER)
 _INPROC = "inproc://"
 _PUBLISHERS = (SocketType.PUB, SocketType.XPUB)
 _INPROC_CONNECT_TIMEOUT = 0.5
@@ -57,7 +58,7 @@ _EXIT_TIMEOUT = 1.0
 _numbers = itertools.count(0x10000)
 
 
-class Core(BlockingSocket[Any]):
+class Core(BlockingSocket[Socket]):
     """One socket, with the frames of partially sent or received messages.
 
     Attributes:
@@ -92,6 +93,7 @@ class Core(BlockingSocket[Any]):
         self.socket.warns_of_refusals = False
         self.context_state = context_state
         self.kind = kind
+        self._router = self.socket if isinstance(self.socket, Router) else None
         self.number = next(_numbers)
         self.credentials = Credentials(context_state)
         self.filters = AcceptFilters()
@@ -127,7 +129,7 @@ class Core(BlockingSocket[Any]):
         try:
             self.send_frames(frames, flags)
         except WouldBlock:
-            if parts is None or not self._outlet.has_batches:
+            if parts is None or self._outlet.sender is None:
                 raise
             # The room has vanished since the first frame. The program would repeat only the last one.
             with self.loop:
@@ -136,7 +138,7 @@ class Core(BlockingSocket[Any]):
     def _admit(self, first_frame: bytes, flags: int) -> None:
         """Raise WouldBlock unless a message finds room in time. As in libzmq, only its first frame may be refused."""
         timeout = _seconds(0 if flags & _DONTWAIT else self.send_timeout)
-        if timeout is None or (timeout and not self._outlet.has_batches):
+        if timeout is None or (timeout and self._outlet.sender is None):
             return  # The last frame waits, or raises the error of a socket that may not send.
         if self.loop.inproc_endpoints and not self.batch.limit:
             self._read_arrived()  # A disconnection must take effect immediately.
@@ -158,8 +160,8 @@ class Core(BlockingSocket[Any]):
     def send_frames(self, frames: list[bytes], flags: int, *, is_async: bool = False) -> None:
         """Send a whole message; see `send` for `is_async`."""
         self.check()
-        if len(frames) == 1 and self.kind == _ROUTER:
-            if self.socket.router_mandatory:
+        if len(frames) == 1 and self._router is not None:
+            if self._router.router_mandatory:
                 raise ZMQError(errno.EHOSTUNREACH)
             return  # libzmq drops it too, because it finds no peer of that name.
         # With `inproc://`, disconnections and subscriptions must take effect immediately.
@@ -191,7 +193,7 @@ class Core(BlockingSocket[Any]):
     def peer(self) -> dict[str, str]:
         """The properties of the last message's sender."""
         has_authenticator = self.socket.peer_info
-        sender = self._tagged_sender if has_authenticator else self.socket.last_sender(len(self.received))
+        sender = self._tagged_sender if has_authenticator else self._receiver.last_sender(len(self.received))
         if sender is not self._described[0]:
             self._described = sender, _properties(sender, has_authenticator)
         return self._described[1]
@@ -212,16 +214,16 @@ class Core(BlockingSocket[Any]):
     @property
     def unsent(self) -> int:
         """Number of messages queued but not yet fully accepted by the kernel."""
-        queued: int = self.socket.unsent_count()
+        queued = self.socket.unsent_count()
         return len(self.batch) + queued
 
     @property
     def state(self) -> int:
         """Whether the socket is ready to send or receive, as flags of `zmq.EVENTS`."""
         state = super().state | bool(self.unread_frames)
-        if self.kind == _ROUTER and self.socket.router_mandatory:
+        if self._router is not None and self._router.router_mandatory:
             with self.loop.lock:
-                if all(pipe.full for pipe in self.socket._routes.values()):
+                if not self._router.has_peer_with_room:
                     state &= ~CAN_SEND
         return state
 
@@ -246,7 +248,7 @@ class Core(BlockingSocket[Any]):
 
     def _received_bytes(self) -> int:
         with self.loop.lock:
-            return sum(pipe.link.received for pipe in self.socket._pipes if pipe.link is not None)
+            return sum(pipe.link.received for pipe in self.socket.pipes if pipe.link is not None)
 
     # -- endpoints ----------------------------------------------------------------------------------------
 

@@ -6,13 +6,14 @@ They use the sockets' cores, not the methods of pyzmq's classes, which return fu
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from zmq.constants import SocketType
 
 from covey.blocking.loop_group import LoopGroup
 from covey.errors import WouldBlock
 from covey.messaging.forwarding import End, Forwarder, Route, frames_of
+from covey.messaging.sending import SendsFrames
 from covey.transports.link import Message
 
 from .errors import translated
@@ -105,8 +106,8 @@ def _run(forwarder: Forwarder, sockets: list[Any], control: Any = None) -> int:
 def _obey(forwarder: Forwarder, control: End) -> None:
     # A reply that finds no room has no reader, and must not stop the messages.
     with control.loop, suppress(WouldBlock):
-        if reply := forwarder.obey(control.socket, control.socket.recv_multipart_nowait()):
-            control.socket.send_multipart_nowait(reply)
+        if reply := forwarder.obey(control.socket, control.receiver.recv_multipart_nowait()):
+            cast("SendsFrames", control.socket).send_multipart_nowait(reply)
 
 
 def _forward(forwarder: Forwarder) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakKeyDictionary
 
 from zmq.constants import Event, SocketType
@@ -15,6 +15,8 @@ from covey.messaging import events
 from covey.transports import socket_pairs
 
 if TYPE_CHECKING:
+    from covey.messaging.pair import Pair
+
     from .core import Core
 
 _EVENT_HEADER = Struct("=HI")
@@ -97,5 +99,5 @@ class Monitor:
                 while number != Event.MONITOR_STOPPED:
                     number, value, endpoint = await self._queue.get()
                     frames = [_EVENT_HEADER.pack(number, value), endpoint.encode()]
-                    await self._pair.socket.send_multipart(frames)
+                    await cast("Pair", self._pair.socket).send_multipart(frames)
         asyncio.get_running_loop().call_soon(self._pair.close_core, 1000)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 from asyncio import Future, get_running_loop
+from collections import deque
 from collections.abc import Callable, Sequence
 from errno import ENOTSOCK
 from typing import Any
@@ -20,6 +21,7 @@ from zmq.error import ZMQError
 
 from covey.errors import CoveyError
 
+from .core import Core
 from .errors import translated
 
 _SNDMORE = int(Flag.SNDMORE)
@@ -50,7 +52,7 @@ def _reference(sock: Any, shadow_class: Any) -> _Owner:
 
     A temporary shadow, as in `Socket.shadow(other).recv()`, is gone before its function runs, so a new one replaces it.
     """
-    core = sock.core
+    core: Core = sock.core
     original = ref(sock)
     replacement = None
 
@@ -68,8 +70,8 @@ def _reference(sock: Any, shadow_class: Any) -> _Owner:
 
 
 def _fast_send(sock: Any, owner: _Owner) -> Any:
-    core = sock.core
-    batch = sock.core.batch
+    core: Core = sock.core
+    batch = core.batch
     fallback = type(sock).send
     append = batch.append
 
@@ -101,11 +103,11 @@ def _fast_send(sock: Any, owner: _Owner) -> Any:
 
 
 def _fast_recv(sock: Any, owner: _Owner) -> Any:
-    received = sock.core.received
-    unread_frames = sock.core.unread_frames
+    core: Core = sock.core
+    received: deque[Any] = core.received
+    unread_frames = core.unread_frames
     fallback = type(sock).recv
-    core = sock.core
-    is_lockstep = sock.core.is_lockstep
+    is_lockstep = core.is_lockstep
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
@@ -130,7 +132,7 @@ def _fast_recv(sock: Any, owner: _Owner) -> Any:
 
 
 def _fast_send_multipart(sock: Any, owner: _Owner) -> Any:
-    core = sock.core
+    core: Core = sock.core
     batch = core.batch
     fallback = type(sock).send_multipart
 
@@ -155,7 +157,7 @@ def _fast_send_multipart(sock: Any, owner: _Owner) -> Any:
 
 
 def _fast_recv_multipart(sock: Any, owner: _Owner) -> Any:
-    core = sock.core
+    core: Core = sock.core
     received = core.received
     fallback = type(sock).recv_multipart
 
@@ -182,7 +184,7 @@ def _finished(result: Any) -> Future[Any]:
 
 
 def _async_senders(sock: Any, owner: _Owner) -> dict[str, Any]:
-    core = sock.core
+    core: Core = sock.core
     batch = core.batch
     kind = type(sock)
 
@@ -226,7 +228,7 @@ def _async_senders(sock: Any, owner: _Owner) -> dict[str, Any]:
 
 
 def _async_receivers(sock: Any, owner: _Owner) -> dict[str, Any]:
-    core = sock.core
+    core: Core = sock.core
     kind = type(sock)
 
     def is_read_ahead() -> bool:
