@@ -14,8 +14,8 @@ from covey.transports.names import NodeState
 from .events import Entered, Exited
 
 if TYPE_CHECKING:
+    from .members.interface import Whereabouts
     from .node import Node
-    from .peers.record import PeerRecord
 
 _DEATHS: Final = frozenset({"expired", "link lost", "replaced", "withdrawn", "out of reach"})
 """The reasons for an exit that suggest that the peer's sockets are gone too. They may outlive a goodbye."""
@@ -46,9 +46,9 @@ class SocketView:
             return NodeState.UNKNOWN
         if node == self.own:
             return NodeState.ALIVE
-        record = self._record(node)
-        if record is not None:
-            return NodeState.SUSPECT if record.is_suspect else NodeState.ALIVE
+        peer = self._whereabouts(node)
+        if peer is not None:
+            return NodeState.SUSPECT if peer.is_suspect else NodeState.ALIVE
         return NodeState.DEAD if node in self._dead else NodeState.UNKNOWN
 
     def host_of(self, node: bytes) -> str:
@@ -56,35 +56,35 @@ class SocketView:
         runtime = self._node._runtime
         if runtime is not None and node == self.own:
             return next(iter(runtime.ports.addresses), "127.0.0.1")
-        record = self._record(node)
-        return "" if record is None else _host_in(record.endpoint)
+        peer = self._whereabouts(node)
+        return "" if peer is None else _host_in(peer.endpoints[0])
 
     def nodes_at(self, host: str) -> list[bytes]:
         """Return the peers at an address without a zone."""
-        return [
-            record.uuid.bytes
-            for record in list(self._peers().values())
-            if any(_host_in(endpoint).partition("%")[0] == host for endpoint in record.endpoints.candidates)
-        ]
+        runtime = self._node._runtime
+        known = [] if runtime is None else list(runtime.members.known())
+        return [uuid.bytes for uuid in known if self._is_at(uuid.bytes, host)]
+
+    def _is_at(self, node: bytes, host: str) -> bool:
+        peer = self._whereabouts(node)
+        endpoints = () if peer is None else peer.endpoints
+        return any(_host_in(endpoint).partition("%")[0] == host for endpoint in endpoints)
 
     def likely_obstacle(self, node: bytes) -> str:
         """Return the likely reason why the port of a peer's socket is unreachable, and what to do."""
-        record = self._record(node)
-        if record is not None and record.is_on_tipc:
+        peer = self._whereabouts(node)
+        if peer is not None and not _host_in(peer.endpoints[0]):
             return "only TIPC reaches its node, and mesh:// sockets need TCP"
-        if record is not None and not record.path.is_direct:
+        if peer is not None and not peer.is_direct:
             return (
                 "its machine is probably behind NAT or a firewall, and mesh:// sockets are not relayed; "
                 "bind at the end that accepts connections, or open the node's ports there"
             )
         return "a firewall or NAT probably blocks that port; open the node's whole range of ports there"
 
-    def _peers(self) -> dict[UUID, PeerRecord]:
+    def _whereabouts(self, node: bytes) -> Whereabouts | None:
         runtime = self._node._runtime
-        return {} if runtime is None else runtime.connections.table.peers
-
-    def _record(self, node: bytes) -> PeerRecord | None:
-        return self._peers().get(UUID(bytes=node))
+        return None if runtime is None else runtime.members.whereabouts(UUID(bytes=node))
 
 
 @lru_cache(MAX_NODES)

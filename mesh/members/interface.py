@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ..events import Event
     from ..peer import ExitReason, Peer
 
-__all__ = ["ChangeStream", "Completeness", "Known", "Members", "PeerPath"]
+__all__ = ["ChangeStream", "Completeness", "Known", "Members", "PeerPath", "Whereabouts"]
 
 
 class PeerPath(Value):
@@ -34,6 +34,16 @@ class PeerPath(Value):
     """Whether connections need a dial-back or a relay."""
     datagram_host: str | None
     """The address from which its datagrams come; None if they take a hub."""
+
+
+class Whereabouts(Value):
+    """Where a peer is, and whether it answers."""
+
+    endpoints: tuple[str, ...]
+    """Its possible endpoints; the first is in use."""
+    is_suspect: bool
+    is_direct: bool
+    """Whether neither its datagrams nor its connections need help."""
 
 
 class Members:
@@ -103,6 +113,13 @@ class Members:
     def is_alive(self, uuid: UUID) -> bool:
         """Return whether a node is a peer, and not evasive."""
         return self._table.is_alive(uuid)
+
+    def whereabouts(self, uuid: UUID) -> Whereabouts | None:
+        """Return where a peer is, also if it is held; None if it is not a peer. Any thread may call this."""
+        record = self._table.peers.get(uuid)
+        if record is None:
+            return None
+        return Whereabouts(tuple(record.endpoints.candidates), record.is_suspect, record.path.is_direct)
 
     def heard_at(self, uuid: UUID) -> float:
         """Return when the failure detector last heard from a node; infinity if it is unknown."""

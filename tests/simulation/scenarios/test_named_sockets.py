@@ -413,4 +413,5 @@ async def test_a_node_without_a_tcp_address_causes_one_warning(world, monkeypatc
     monkeypatch.setattr("covey.mesh.socket_view._host_in", lambda _endpoint: "")
     await pair(hosts_on(world, world.link()), sender_binds=False)
     await asyncio.sleep(30)
-    assert len(warnings_in(caplog)) == 1
+    (warning,) = warnings_in(caplog)
+    assert "TIPC" in warning
