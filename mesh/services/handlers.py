@@ -11,6 +11,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 from covey.logs import get_logger
 
+from ..values.deferred import DeferredType
 from ..values.models import alternatives, is_record, origin_of
 from .call import Call, Handler
 from .runner import is_kind
@@ -51,11 +52,12 @@ def with_request_type(handler: Any, kind: Any) -> Handler:
     return answer
 
 
-def check_annotation(service: str, handler: Handler, *, has_type: bool) -> None:
-    """Warn if a handler expects the request itself, or a `Call` of a model that only `type=` can provide."""
+def check_annotation(service: str, handler: Handler, kind: Any) -> None:
+    """Warn if a handler expects the request itself, or a `Call` of a type that `type=` does not provide."""
     try:
         expected = alternatives(_parameter_type(handler))
         requests = [request for call in expected for request in _request_types(call)]
+        provided = alternatives(kind.kind if type(kind) is DeferredType else kind)
     except Exception:
         return  # Evaluating an annotation may raise anything, and its names may exist only for type checkers.
     if not any(map(_may_be_call, expected)):
@@ -65,13 +67,34 @@ def check_annotation(service: str, handler: Handler, *, has_type: bool) -> None:
             "write `call: covey.Call[%s]`, read call.value, and pass type=%s to serve",
             service, name, name, name,
         )  # fmt: skip
-    elif not has_type and any(map(is_record, requests)):
+    elif kind is Any and any(map(is_record, requests)):
         name = _name_of_union(requests)
         _log.warning(
             "the handler of service %r expects a covey.Call[%s], but its requests are not converted; "
             "pass type=%s to serve",
             service, name, name,
         )  # fmt: skip
+    elif requests and any(_contradicts(given, requests) for given in provided):
+        _log.warning(
+            "the handler of service %r expects a covey.Call[%s], but serve has type=%s; make them agree",
+            service, _name_of_union(requests), _name_of_union(provided),
+        )  # fmt: skip
+
+
+def _contradicts(given: Any, expected: list[Any]) -> bool:
+    """Return whether a value of one type is certainly none of some others."""
+    given = origin_of(given)
+    classes = [origin_of(member) for member in expected]
+    if not all(map(_is_nominal, [given, *classes])):
+        return False
+    is_promoted = given is int and float in classes  # Type checkers accept an int for a float.
+    return not is_promoted and not issubclass(given, tuple(classes))
+
+
+def _is_nominal(kind: Any) -> bool:
+    """Return whether a type is a class whose instances belong to it by inheritance."""
+    is_structural = getattr(kind, "_is_protocol", False) or hasattr(kind, "__required_keys__")
+    return kind is not Any and isinstance(kind, type) and not is_structural
 
 
 def _parameter_type(handler: Handler) -> Any:

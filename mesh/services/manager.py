@@ -71,7 +71,7 @@ class Services:
         if limit < 1:
             raise OptionError("limit", f"must be at least 1; got {limit}")
         check_type(kind)
-        check_annotation(name, handler, has_type=kind is not Any)
+        check_annotation(name, handler, kind)
         if kind is not Any:
             handler = with_request_type(handler, kind)
         return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)
@@ -350,8 +350,14 @@ class Services:
         """Implement `Node.wait_for_service`."""
         offering = self._caller.providers.of  # This is much faster than checking the permissions of all.
         providers = self._dispatcher.providers
+
+        def describe() -> str:
+            found = len(providers(service))
+            hint = "" if found else self._caller.suggestion(service)
+            return f"{found} of {count} peers offer {service!r}{hint}"
+
         await self._bus.wait_until(
             lambda: len(offering(service)) >= count and len(providers(service)) >= count,
             timeout,
-            lambda: f"{len(providers(service))} of {count} peers offer {service!r}",
+            describe,
         )

@@ -34,11 +34,11 @@ import msgspec
 from covey import timeouts
 from covey.errors import InvalidValue, ServiceError
 from covey.logs import get_logger
+from covey.misuse import is_awaitable
 from covey.system.clock import boot_time
 from covey.system.loops import application_loop
 from covey.system.threads import ThreadCache
 
-from ..topics.callback import is_awaitable
 from ..values.codec import encode_early
 from ..values.deferred import Encoded
 from .call import Call, CallState, InvalidRequest
@@ -624,7 +624,7 @@ def _detached_failure(call: Call, error: Exception) -> Failure | None:
 
 def _needs_task(answer: object) -> bool:
     try:
-        return inspect.isawaitable(answer) or _is_iterator(answer)
+        return is_awaitable(answer) or _is_iterator(answer)
     except Exception:
         # A proxy may raise anything when it is asked for its class. Encoding it will report that.
         return False

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
-from typing import Any, Protocol, TypeGuard
+from typing import Any, Protocol
 
 from covey.draining import drain
 from covey.durations import check_duration
 from covey.logs import get_logger
+from covey.misuse import is_awaitable
 
 from .message import TopicMessage
 
@@ -80,11 +80,6 @@ class CallbackRunner:
         is_closed_by_callback = _in_callback_of.get() == self._subscription_id
         if not self.task.done() and not is_closed_by_callback:
             await drain(f"the subscription to {self._pattern!r}", [self.task], self._drain_time)
-
-
-def is_awaitable(result: object) -> TypeGuard[Awaitable[Any]]:
-    """Like `inspect.isawaitable`, but false for a subscription, whose `__await__` only explains the mistake."""
-    return inspect.isawaitable(result) and not hasattr(type(result), "next_many")
 
 
 async def dispatch(subscription: Source, function: Callable[[TopicMessage[Any]], object]) -> None:

@@ -6,12 +6,13 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from covey import timers
 from covey.draining import DEFAULT_DRAIN
 from covey.durations import check_duration
 from covey.marks import asynchronous
+from covey.misuse import explains_misuse
 
 from .callback import dispatch
 from .inbox import Inbox
@@ -35,6 +36,10 @@ class _InboxField(Generic[V]):
 
 
 @asynchronous
+@explains_misuse(
+    "a subscription",
+    "`async with node.subscribe(...) as messages`, and then `async for message in messages` or `await messages.next()`",
+)
 class Subscription(Generic[T]):
     """The messages of topics that match a pattern. Enter it with `async with`, then iterate with `async for`.
 
@@ -100,12 +105,18 @@ class Subscription(Generic[T]):
             raise TimeoutError(f"nothing arrived within {timeout:g} seconds")
         return message
 
-    async def next_many(self) -> list[TopicMessage[T]]:
+    async def next_many(self, *, timeout: float | None = None) -> list[TopicMessage[T]]:
         """Wait for a message, and return it with all others that have arrived (up to about 200,000), in order.
 
         Cancel: no message is lost.
+
+        Raises:
+            TimeoutError, StopAsyncIteration: as for `next`.
         """
-        return await self._inbox.next_many()
+        if timeout is None:
+            return await self._inbox.next_many()
+        first = await self.next(timeout=timeout)
+        return [first, *self._inbox._take_queued()]
 
     def on_message(
         self, callback: Callable[[TopicMessage[T]], object], *, drain: float = DEFAULT_DRAIN
@@ -146,30 +157,6 @@ class Subscription(Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.aclose()
-
-    if not TYPE_CHECKING:  # Type checkers must still reject these mistakes.
-
-        def __await__(self):
-            raise TypeError(
-                "a subscription cannot be awaited; write `async with node.subscribe(...) as messages`, "
-                "and then `async for message in messages` or `await messages.next()`"
-            )
-
-        def __iter__(self):
-            raise _needs_async("for")
-
-        def __enter__(self):
-            raise _needs_async("with")
-
-        def __exit__(self, *_):
-            """Do nothing; `with` requires this method before it calls `__enter__`."""
-
-
-def _needs_async(statement: str) -> TypeError:
-    return TypeError(
-        f"a subscription needs `async {statement}`; "
-        "in a program without asyncio, write `import covey.blocking as covey`"
-    )
 
 
 def inbox_of(subscription: Subscription[T]) -> Inbox[T]:

@@ -146,6 +146,11 @@ def check_decodable(kind: Any) -> None:
         raise TypeError(f"the annotations of {kind} cannot be resolved: {error}") from error
     except RecursionError:
         raise TypeError(f"{kind} has an alias that refers to itself; use a dataclass for that part") from None
+    except TypeError as error:
+        if "more than one" not in str(error) and "must be tagged" not in str(error):
+            raise
+        advice = "a union of classes needs pydantic models with a `Literal` field, or `msgspec.Struct`s with `tag=True`"
+        raise TypeError(f"{error}; {advice}") from error
     for part in walk(info, only_required=True):
         if isinstance(part, inspect.CustomType) and not _can_be_decoded(part.cls):
             raise TypeError(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,6 +13,7 @@ from typing import Any
 from covey import timers
 from covey.durations import check_duration
 from covey.logs import get_logger
+from covey.misuse import is_awaitable
 from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
@@ -126,7 +126,7 @@ class IteratorReader:
             while self._source._is_open:  # Closing drops the messages that were read ahead, too.
                 message = self.read(None)
                 try:
-                    if inspect.isawaitable(result := callback(message)):
+                    if is_awaitable(result := callback(message)):
                         self._program.wait_for(partial(self._program.application.run, result))
                 except Exception:
                     _log.exception(

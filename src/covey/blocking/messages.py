@@ -235,6 +235,7 @@ def _make_publish() -> Callable[..., int]:
         wait: bool = False,  # noqa: FBT001, FBT002
         encoding: str | None = None,
         properties: Mapping[str, str] | None = None,
+        retain: None = None,
         *,
         timeout: float | None = None,
     ) -> int:
@@ -243,7 +244,7 @@ def _make_publish() -> Callable[..., int]:
         if timeout is not None:
             check_duration("timeout", timeout)
         can_wait = program.bursts.note_call(monotonic())
-        is_plain_call = not (wait or encoding or properties)
+        is_plain_call = not (wait or encoding or properties) and retain is None
         if is_plain_call and program.is_usable:
             kind, content = (bytes_kind, data) if type(data) is bytes else encode_value(data)
             keep = int(keep) if keep else 0
@@ -267,7 +268,7 @@ def _make_publish() -> Callable[..., int]:
             encoding = names[kind]
         if properties is not None:
             properties = as_dict(properties)
-        call = partial(node.publish, topic, data, keep, wait, encoding, properties)
+        call = partial(node.publish, topic, data, keep, wait, encoding, properties, retain)
         return program.call_quickly(call, timeout, can_wait=can_wait)  # type: ignore[no-any-return]
 
     return publish

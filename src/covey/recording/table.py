@@ -16,7 +16,12 @@ _MAX_TIME = (1 << 63) - 1
 
 def table_of(messages: Iterable[TopicMessage[Any]], *, with_topics: bool) -> numpy.ndarray[Any, Any]:
     """Return a structured array with a row for each message; see `Recording.to_table`."""
-    import numpy
+    try:
+        import numpy
+    except ModuleNotFoundError:
+        raise ModuleNotFoundError(
+            "to_table needs the numpy package: pip install numpy", name="numpy"
+        ) from None
 
     columns: dict[str, list[object]] = {"time": [], "sender": []}
     if with_topics:

@@ -167,7 +167,7 @@ async def test_a_handler_that_expects_the_request_causes_a_warning(enter, caplog
     ],
 )
 def test_other_handlers_cause_no_warning(caplog, handler):
-    check_annotation("plan", handler, has_type=True)
+    check_annotation("plan", handler, Plan)
     assert caplog.messages == []
 
 
@@ -177,6 +177,14 @@ def test_other_handlers_cause_no_warning(caplog, handler):
         (Call[Plan], {}, ["pass type=Plan to serve"]),
         ("covey.Call[Plan | None]", {}, ["pass type=Plan | None to serve"]),
         (Call[Plan], {"type": Plan}, []),
+        (Call[Plan], {"type": str}, ["make them agree"]),
+        (Call[Plan], {"type": Plan | None}, ["make them agree"]),
+        (Call[Plan | None], {"type": Plan}, []),
+        (Call[float], {"type": int}, []),
+        (Call[Any], {"type": Plan}, []),
+        (Call[object], {"type": Plan}, []),
+        (Call[dict], {"type": Fields}, []),
+        (Call[Fields], {"type": dict[str, int]}, []),
         *[(annotation, {}, []) for annotation in (Call, Call[Any], Call[bytes], Call[Fields])],
     ],
 )

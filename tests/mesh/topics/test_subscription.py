@@ -258,3 +258,12 @@ async def test_a_callback_may_return_a_subscription(caplog) -> None:
         inbox.put(TopicMessage("t", b"x", SENDER))
         await until(lambda: seen)
     assert not caplog.records
+
+
+async def test_next_many_waits_for_at_most_its_timeout():
+    inbox = Record().make()
+    async with Subscription(inbox) as subscription:
+        with pytest.raises(TimeoutError):
+            await subscription.next_many(timeout=0)
+        inbox.put_many([TopicMessage("t", data, SENDER) for data in (b"1", b"2", b"3")])
+        assert [message.data for message in await subscription.next_many(timeout=60)] == [b"1", b"2", b"3"]

@@ -46,3 +46,9 @@ def test_a_type_that_can_never_work_is_refused(kind):
 )
 def test_a_type_that_some_value_has_is_accepted(kind):
     assert check_type(kind) is None
+
+
+def test_a_union_of_dataclasses_names_what_works_instead():
+    opened, closed = (dataclasses.make_dataclass(name, [("door", int)]) for name in ("Opened", "Closed"))
+    with pytest.raises(TypeError, match=r"needs pydantic models .* `tag=True`"):
+        check_type(opened | closed)
