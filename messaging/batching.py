@@ -76,7 +76,7 @@ class _YieldingSend:
         task.get_loop().call_soon(cancel)
 
 
-class Batcher:
+class Flusher:
     """Flushes the queues of one socket in the next event loop iteration, or earlier after a pause.
 
     Attributes:

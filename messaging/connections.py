@@ -33,7 +33,7 @@ from covey.transports.zmtp.events import PeerProperties
 
 from . import events as socket_events
 from .admission import Handshakes
-from .batching import Batcher
+from .batching import Flusher
 from .events import Monitor, PipeStatistics, SocketStatistics
 from .pipe import MAX_FRAME_SIZE, ConflatingPipe, Pipe, PipeHost
 from .socket_type import SocketType
@@ -106,7 +106,7 @@ class Connections:
         self.monitor = Monitor()
         guarded = security is not None and security.mechanism != "NULL"
         self.handshakes = Handshakes(self.monitor, guarded=guarded, max_half_open=self.socket._max_half_open)
-        self.batcher = Batcher()
+        self.flusher = Flusher()
         self.tasks = TaskSet()
         self.changed = WaitQueue()
         self.closed = False
@@ -126,7 +126,7 @@ class Connections:
         """Return a pipe that has no link yet."""
         socket = self.socket
         kind = ConflatingPipe if socket.conflates() else Pipe
-        pipe = kind(self._host, endpoint, connecting=connecting, limits=socket.limits, batcher=self.batcher)
+        pipe = kind(self._host, endpoint, connecting=connecting, limits=socket.limits, flusher=self.flusher)
         pipe.tags_messages = socket.peer_info
         pipe.flushes_immediately = socket.sends_at_once
         return pipe

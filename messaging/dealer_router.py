@@ -237,7 +237,7 @@ class Router(Probing, SendsHello, RoutedSender, Receiver[list[bytes]]):
             NoRoute: no peer has this routing id (`router_mandatory`).
         """
         identity, message = self._split_address(frames)
-        if next(self._yield_points) or self._batcher.must_yield:
+        if next(self._yield_points) or self._flusher.must_yield:
             await self._yield_and_queue(partial(self._route, identity, message))
             return
         while not self._route(identity, message):
@@ -252,8 +252,8 @@ class Router(Probing, SendsHello, RoutedSender, Receiver[list[bytes]]):
             WouldBlock: the peer's queue is full (`router_mandatory`).
         """
         identity, message = self._split_address(frames)
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         if not self._route(identity, message):
             raise WouldBlock(f"the queue of {identity!r} is full")
 
@@ -310,7 +310,7 @@ class Router(Probing, SendsHello, RoutedSender, Receiver[list[bytes]]):
             self.count_dropped(pipe, 1, f"the queue of {identity!r} is full")
             return True
         pipe.write(message)
-        self._batcher.queued()
+        self._flusher.queued()
         return True
 
 

@@ -57,7 +57,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
             StateError: the socket is not bound to an address of that family.
             SocketClosed: the socket was closed.
         """
-        if self._batcher.must_yield:
+        if self._flusher.must_yield:
             await self._yield_and_queue(partial(self._queue, frames))
             return
         while not self._queue(frames):
@@ -71,8 +71,8 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
             WouldBlock: the queue is full.
             UsageError, MessageTooLarge, StateError, SocketClosed: see `send_multipart`.
         """
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         if not self._queue(frames):
             raise WouldBlock("the queue is full")
 
@@ -81,7 +81,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         if pipe.full:
             return False
         pipe.write(message)
-        self._batcher.queued()
+        self._flusher.queued()
         return True
 
     async def send_to(self, address: str, data: Payload) -> None:

@@ -2,7 +2,7 @@
 
 Writing each message to each pipe would dominate a publisher's CPU time. While successive messages go to the same pipes
 and all of these have room, a message is only appended to a list, called a run. Every pipe receives the run when the
-batcher flushes it, or before anything else is written to one of the pipes. If every subscriber has subscribed to
+flusher flushes it, or before anything else is written to one of the pipes. If every subscriber has subscribed to
 everything, as a multicast address always has, topics are not even compared.
 """
 
@@ -12,7 +12,7 @@ import asyncio
 
 from covey.transports.link import Message, message_size
 
-from .batching import Batcher
+from .batching import Flusher
 from .pipe import LARGE, Pipe
 from .subscriptions import SubscriptionTable
 
@@ -26,7 +26,7 @@ class FanOut:
     """Accumulates the current run of messages."""
 
     __slots__ = (
-        "_batcher",
+        "_flusher",
         "_full_at",
         "_loop",
         "_matches_all",
@@ -36,8 +36,8 @@ class FanOut:
         "open_until",
     )
 
-    def __init__(self, table: SubscriptionTable[Pipe], batcher: Batcher) -> None:
-        self._batcher = batcher
+    def __init__(self, table: SubscriptionTable[Pipe], flusher: Flusher) -> None:
+        self._flusher = flusher
         self._table = table
         self._pipes: tuple[Pipe, ...] = ()
         self._full_at = 0
@@ -92,7 +92,7 @@ class FanOut:
             self.open_until = self._full_at - 1
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
-        self._batcher.hold(self, self._loop)
+        self._flusher.hold(self, self._loop)
         return True
 
     def flush(self) -> None:

@@ -138,7 +138,7 @@ def _accepted_count(sender: Sender, messages: list[Message], max_size: int) -> i
     return len(messages)
 
 
-class Route:
+class Direction:
     """One direction of a proxy. It takes a batch from its source only while its target has room.
 
     Attributes:
@@ -269,15 +269,15 @@ class Forwarder:
     """Both directions of a proxy, and the state that its commands change.
 
     Attributes:
-        routes: the directions in which messages can flow.
+        directions: those in which messages can flow.
     """
 
-    def __init__(self, inbound: Route, outbound: Route) -> None:
+    def __init__(self, inbound: Direction, outbound: Direction) -> None:
         self.inbound = inbound
         self.outbound = outbound
         has_one_socket = inbound.source.socket is inbound.target.socket
-        directions = [inbound] if has_one_socket else [inbound, outbound]
-        self.routes = [route for route in directions if route.is_usable]
+        candidates = [inbound] if has_one_socket else [inbound, outbound]
+        self.directions = [direction for direction in candidates if direction.is_usable]
         self.is_paused = False
         self.is_stopped = False
 
@@ -309,8 +309,8 @@ class Forwarder:
 
     def give_back(self) -> None:
         """Return all messages that were not forwarded to their sockets."""
-        for route in self.routes:
-            route.give_back()
+        for direction in self.directions:
+            direction.give_back()
 
 
 def frames_of(message: Message) -> list[bytes]:

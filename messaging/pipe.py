@@ -25,7 +25,7 @@ from covey.transports.stream import StreamLink
 from covey.transports.zmtp.events import PeerProperties
 from covey.values import Value
 
-from .batching import Batcher
+from .batching import Flusher
 
 
 class ReceivedMessage(Value):
@@ -131,14 +131,14 @@ class Pipe:
         endpoint: the bound or connected endpoint, for events.
         connecting: whether this is the connecting end, in which case the pipe outlives its link.
         limits: high-water marks.
-        batcher: flushes the socket's pipes.
+        flusher: flushes the socket's pipes.
     """
 
     __slots__ = (
-        "_batcher",
         "_capacity",
         "_dequeued",
         "_flush_at",
+        "_flusher",
         "_inbox_start",
         "_large",
         "_large_bytes",
@@ -175,13 +175,13 @@ class Pipe:
     )
 
     def __init__(
-        self, host: PipeHost, endpoint: str, *, connecting: bool, limits: Limits, batcher: Batcher
+        self, host: PipeHost, endpoint: str, *, connecting: bool, limits: Limits, flusher: Flusher
     ) -> None:
         self.host = host
         self.endpoint = endpoint
         self.connecting = connecting
         self._limits = limits
-        self._batcher = batcher
+        self._flusher = flusher
         self._loop = asyncio.get_running_loop()
         self.created_at = self._loop.time()
         """Loop time of creation. For an accepted connection, it precedes everything but the peer's greeting."""
@@ -218,7 +218,7 @@ class Pipe:
         self.uncounted = 0  # inbox entries exempt from the high-water mark (an XPUB's subscriptions)
         self._scheduled = False
         self.flushes_immediately = False
-        """Whether each write is flushed immediately instead of by the batcher."""
+        """Whether each write is flushed immediately instead of by the flusher."""
         self.sent = 0
         self.received = 0
         self.dropped = 0
@@ -274,7 +274,7 @@ class Pipe:
         if 0 < self.peer_max_frame_size < size:
             self._refuse_oversized(message)
         if not self._scheduled and not self.flushes_immediately:
-            self._batcher.hold(self, self._loop)
+            self._flusher.hold(self, self._loop)
             self._scheduled = True
         outbox.append(message)
         if is_large:
@@ -568,7 +568,7 @@ class ConflatingPipe(Pipe):
         if self.peer_max_frame_size:
             self._refuse_oversized(message)
         if not self._scheduled:
-            self._batcher.hold(self, self._loop)
+            self._flusher.hold(self, self._loop)
             self._scheduled = True
         self.outbox.clear()
         self.outbox.append(message)

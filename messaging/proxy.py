@@ -11,7 +11,7 @@ from covey.marks import asynchronous
 from covey.unexpected import run_until_one_ends
 from covey.values import Value
 
-from .forwarding import End, Forwarder, Route
+from .forwarding import Direction, End, Forwarder
 from .reqrep import Req
 from .sending import Sender
 from .socket import Socket
@@ -45,8 +45,8 @@ class Proxy:
         self._front = End(frontend)
         self._back = End(backend)
         copies = None if capture is None else End(capture)
-        inbound = Route(self._front, self._back, copies)
-        outbound = Route(self._back, self._front, copies)
+        inbound = Direction(self._front, self._back, copies)
+        outbound = Direction(self._back, self._front, copies)
         self._forwarder = Forwarder(inbound, outbound)
         self._steered = WaitQueue()
 
@@ -72,7 +72,7 @@ class Proxy:
             frontend_sent=frontend_sent,
             backend_received=backend_received,
             backend_sent=backend_sent,
-            lost=sum(route.lost for route in self._forwarder.routes),
+            lost=sum(direction.lost for direction in self._forwarder.directions),
         )
 
     async def run(self, control: Socket | None = None) -> None:
@@ -88,10 +88,14 @@ class Proxy:
         Cancel: no message is lost.
         """
         self._check_types()
-        routes = self._forwarder.routes
-        sources = [route.source for route in routes]
-        jobs = [self._forward(route) for route in routes]
-        jobs += [route.target.socket.wait_closed() for route in routes if route.target not in sources]
+        directions = self._forwarder.directions
+        sources = [direction.source for direction in directions]
+        jobs = [self._forward(direction) for direction in directions]
+        jobs += [
+            direction.target.socket.wait_closed()
+            for direction in directions
+            if direction.target not in sources
+        ]
         if control is not None:
             jobs.append(self._handle_control(control))
         try:
@@ -101,26 +105,26 @@ class Proxy:
             self._forwarder.give_back()
 
     def _check_types(self) -> None:
-        if not self._forwarder.routes:
+        if not self._forwarder.directions:
             raise UsageError(f"{self._front.socket!r} and {self._back.socket!r} cannot exchange messages")
-        reads_lockstep = any(route.source.is_lockstep for route in self._forwarder.routes)
+        reads_lockstep = any(direction.source.is_lockstep for direction in self._forwarder.directions)
         if reads_lockstep and not self._forwarder.inbound.is_rep_echo:
             raise UsageError("a proxy needs a ROUTER in place of a REP, and a DEALER in place of a REQ")
         self._forwarder.check_capture()
 
-    async def _forward(self, route: Route) -> None:
+    async def _forward(self, direction: Direction) -> None:
         forwarder = self._forwarder
-        source = route.source.receiver
+        source = direction.source.receiver
         while not forwarder.is_stopped:
             if forwarder.is_paused:
                 await self._steered.wait()
-            elif not route.has_messages:
+            elif not direction.has_messages:
                 await source.wait_readable()
-            elif (full := route.full_end()) is not None and not _is_out_of_turn(full):
+            elif (full := direction.full_end()) is not None and not _is_out_of_turn(full):
                 await cast("Sender", full.socket).wait_writable()
             else:
-                route.forward()
-                if route.has_messages:
+                direction.forward()
+                if direction.has_messages:
                     await asyncio.sleep(0)
 
     async def _wait_stopped(self) -> None:

@@ -88,7 +88,7 @@ class Publisher(Broadcaster):
         self._subscribed = WaitQueue()
         self._has_custom_routing = self.chooses()
         self._blocks_when_full = self.xpub_nodrop
-        self._run = FanOut(self._table, self._batcher)
+        self._run = FanOut(self._table, self._flusher)
         self.encode_messages = SharedEncoder().encode
 
     def chooses(self) -> bool:
@@ -114,7 +114,7 @@ class Publisher(Broadcaster):
             type(data) is bytes
             and len(run.messages) < run.open_until
             and len(data) < LARGE
-            and perf_counter() < self._batcher.due
+            and perf_counter() < self._flusher.due
         ):
             run.messages.append(data)
         else:
@@ -127,14 +127,14 @@ class Publisher(Broadcaster):
         run = self._run
         last_frame = message[-1] if type(message) is list else message
         fits_run = len(run.messages) < run.open_until and len(last_frame) < LARGE
-        if fits_run and perf_counter() < self._batcher.due:
+        if fits_run and perf_counter() < self._flusher.due:
             run.messages.append(message)
         else:
             await self._send_individually(message)
 
     async def _send_individually(self, message: Message) -> None:
         """Send a message that cannot join the current run; after a full run, let other tasks run first."""
-        if next(self._yield_points) or self._run.is_exhausted or self._batcher.must_yield:
+        if next(self._yield_points) or self._run.is_exhausted or self._flusher.must_yield:
             await self._yield_and_queue(partial(self._queue, message))
             return
         if self._connections.closed:
@@ -217,8 +217,8 @@ class Publisher(Broadcaster):
         return len(chunk)
 
     def _distribute_now(self, message: Message) -> None:
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         self._check_open()
         if not self._distribute(message):
             raise WouldBlock("a subscriber's queue is full")
@@ -245,7 +245,7 @@ class Publisher(Broadcaster):
         else:
             matching = self._table.match(topic)
             if self._run.add(message, matching):
-                self._batcher.queued(len(matching))
+                self._flusher.queued(len(matching))
                 return True
             pipes = matching
         if self._blocks_when_full:
@@ -258,7 +258,7 @@ class Publisher(Broadcaster):
             else:
                 pipe.write(message)
         if may_hold:
-            self._batcher.queued(len(pipes))
+            self._flusher.queued(len(pipes))
         return True
 
     def _matcher(self) -> Callable[[bytes], Sequence[Pipe]]:

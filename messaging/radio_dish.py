@@ -148,7 +148,7 @@ class Radio(Broadcaster):
             SocketClosed: the socket was closed.
         """
         message = self._as_message(data, group)
-        if next(self._yield_points) or self._batcher.must_yield:
+        if next(self._yield_points) or self._flusher.must_yield:
             await self._yield_and_queue(partial(self._distribute, message))
             return
         while not self._distribute(message):
@@ -163,8 +163,8 @@ class Radio(Broadcaster):
             OptionError, MessageTooLarge, SocketClosed: see `send`.
         """
         message = self._as_message(data, group)
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         if not self._distribute(message):
             raise WouldBlock("a receiver's queue is full")
 
@@ -208,7 +208,7 @@ class Radio(Broadcaster):
             return False
         for pipe in pipes:
             self.offer(pipe, message)
-        self._batcher.queued(len(pipes))
+        self._flusher.queued(len(pipes))
         return True
 
     def write_one(self, frames: Sequence[bytes]) -> None:

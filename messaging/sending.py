@@ -152,7 +152,7 @@ class Sender(Socket):
 
     async def _yield_and_queue(self, queue: Callable[[], bool]) -> None:
         """Let other tasks run without being overtaken by them, and call `queue` until it has found room."""
-        if await self._batcher.let_loop_run(queue):
+        if await self._flusher.let_loop_run(queue):
             return
         while not queue():
             await self.wait_writable()
@@ -171,7 +171,7 @@ class Sender(Socket):
         count = 0
         while chunk := [*islice(upcoming, length)]:
             count += len(chunk)
-            if self._batcher.must_yield:
+            if self._flusher.must_yield:
                 await self._yield_and_queue(partial(queue_chunk, chunk))
                 continue
             while not queue_chunk(chunk):
@@ -216,7 +216,7 @@ class AddressedSender(Sender):
                         return False
                     count += 1
                     if next(self._yield_points):
-                        self._batcher.must_yield = True
+                        self._flusher.must_yield = True
             finally:
                 del chunk[:count]
             return True
@@ -255,17 +255,17 @@ class BalancedSender(Sender):
             and len(pipe.outbox) < pipe.open_until
             and type(data) is bytes
             and len(data) < LARGE
-            and perf_counter() < self._batcher.due
+            and perf_counter() < self._flusher.due
         ):
             pipe.outbox.append(data)
             return
         message = as_payload(data)
-        if self._batcher.must_yield:
+        if self._flusher.must_yield:
             await self._yield_and_queue(partial(self._queue, message))
             return
         while not self._push(message):
             await self.wait_writable()
-        self._batcher.queued()
+        self._flusher.queued()
 
     @role("sends")
     @fast_path("send_multipart")
@@ -275,14 +275,14 @@ class BalancedSender(Sender):
         Cancel: the message was not queued.
         """
         message = self._as_message(frames)
-        if _append_pair(self._only, message, self._batcher.due):
+        if _append_pair(self._only, message, self._flusher.due):
             return
-        if self._batcher.must_yield:
+        if self._flusher.must_yield:
             await self._yield_and_queue(partial(self._queue, message))
             return
         while not self._push(message):
             await self.wait_writable()
-        self._batcher.queued()
+        self._flusher.queued()
 
     @fast_path("send")
     def send_nowait(self, data: Payload) -> None:
@@ -291,12 +291,12 @@ class BalancedSender(Sender):
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
         """
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         if not self._push(as_payload(data)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
-        self._batcher.queued()
+        self._flusher.queued()
 
     @fast_path("send_multipart")
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
@@ -305,12 +305,12 @@ class BalancedSender(Sender):
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
         """
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         if not self._push(self._as_message(frames)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
-        self._batcher.queued()
+        self._flusher.queued()
 
     @role("sends")
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
@@ -340,17 +340,17 @@ class BalancedSender(Sender):
                 and len(pipe.outbox) < pipe.open_until
                 and type(data) is bytes
                 and len(data) < LARGE
-                and perf_counter() < self._batcher.due
+                and perf_counter() < self._flusher.due
             ):
                 pipe.outbox.append(data)
                 continue
             message = data if type(data) is bytes else self._any_message(data)
-            if self._batcher.must_yield:
+            if self._flusher.must_yield:
                 await self._yield_and_queue(partial(self._queue, message))
                 continue
             while not self._push(message):
                 await self.wait_writable()
-            self._batcher.queued()
+            self._flusher.queued()
         return count
 
     def _queue_chunk(self, chunk: list[Payload | Sequence[Payload]]) -> bool:
@@ -372,7 +372,7 @@ class BalancedSender(Sender):
                 count += 1
         finally:
             del chunk[:count]
-        self._batcher.queued()
+        self._flusher.queued()
         return True
 
     def _queue_converted(self, chunk: list[Message]) -> bool:
@@ -382,8 +382,8 @@ class BalancedSender(Sender):
             if not sent:
                 return False
             del chunk[:sent]
-        self._batcher.must_yield = True
-        self._batcher.queued()
+        self._flusher.must_yield = True
+        self._flusher.queued()
         return True
 
     @role("takes messages")
@@ -402,7 +402,7 @@ class BalancedSender(Sender):
         Raises:
             WouldBlock: the last peer left while an iterator produced a message. Only that message was not queued.
         """
-        self._batcher.queue_yielding()
+        self._flusher.queue_yielding()
         if type(messages) not in EAGER_COLLECTIONS:
             return self._send_singly(iter(messages))
         upcoming = iter(messages)
@@ -419,7 +419,7 @@ class BalancedSender(Sender):
                     return count  # Raising would hide how many messages were queued.
                 raise
             sent = self._push_many(batch)
-            self._batcher.queued()
+            self._flusher.queued()
             count += sent
             # A pipe is flushed when it fills, so there may be room again.
             is_full = sent < len(batch) or not self._writable
@@ -434,7 +434,7 @@ class BalancedSender(Sender):
         count = 0
         for data in messages:
             self._push_taken(data)
-            self._batcher.queued()
+            self._flusher.queued()
             count += 1
             if not self.can_send:
                 break
@@ -521,7 +521,7 @@ class BalancedSender(Sender):
         elif self._only is not pipe and self._may_bypass_push:
             self._only = pipe
         if pipe.write(message):
-            self._batcher.must_yield = True
+            self._flusher.must_yield = True
             if pipe.full:
                 pipes.remove(pipe)
         return True
@@ -530,7 +530,7 @@ class BalancedSender(Sender):
         """Do what `_push` does, and flush if that is due."""
         if not self._push(message):
             return False
-        self._batcher.queued()
+        self._flusher.queued()
         return True
 
     def pipe_attached(self, pipe: Pipe) -> None:

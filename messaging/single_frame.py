@@ -167,7 +167,7 @@ class NumberedPeers(SendsHello, RoutedSender, Receiver[tuple[int, bytes]]):
             NoRoute: no peer has that routing id.
         """
         message = as_payload(data)
-        if next(self._yield_points) or self._batcher.must_yield:
+        if next(self._yield_points) or self._flusher.must_yield:
             await self._yield_and_queue(partial(self._route, routing_id, message))
             return
         while not self._route(routing_id, message):
@@ -181,8 +181,8 @@ class NumberedPeers(SendsHello, RoutedSender, Receiver[tuple[int, bytes]]):
             NoRoute: no peer has that routing id.
             WouldBlock: the peer's queue is full.
         """
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         if not self._route(routing_id, as_payload(data)):
             raise WouldBlock(f"the queue of peer {routing_id} is full")
 
@@ -202,7 +202,7 @@ class NumberedPeers(SendsHello, RoutedSender, Receiver[tuple[int, bytes]]):
         if pipe.full:
             return False
         pipe.write(message)
-        self._batcher.queued()
+        self._flusher.queued()
         return True
 
     # -- peers --------------------------------------------------------------------------------------------

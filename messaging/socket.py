@@ -80,7 +80,7 @@ class Socket(SocketType):
         self._connections = Connections(self, self, checked_security(security))
         self._endpoints = Endpoints(self._connections, node)
         self._pipes = self._connections.pipes
-        self._batcher = self._connections.batcher
+        self._flusher = self._connections.flusher
 
     def __dir__(self) -> list[str]:
         offered = _PUBLIC_NAMES | {option.name for option in self.declared_options()}

@@ -108,7 +108,7 @@ class Stream(RoutedSender, Receiver[list[bytes]]):
         Raises:
             NoRoute: no connection has this routing id.
         """
-        if next(self._yield_points) or self._batcher.must_yield:
+        if next(self._yield_points) or self._flusher.must_yield:
             await self._yield_and_queue(partial(self._route, frames))
             return
         while not self._route(frames):
@@ -122,8 +122,8 @@ class Stream(RoutedSender, Receiver[list[bytes]]):
             NoRoute: no connection has this routing id.
             WouldBlock: the connection's queue is full.
         """
-        if self._batcher.yielding is not None:
-            self._batcher.queue_yielding()
+        if self._flusher.yielding is not None:
+            self._flusher.queue_yielding()
         if not self._route(frames):
             raise WouldBlock("the connection's queue is full")
 
@@ -150,5 +150,5 @@ class Stream(RoutedSender, Receiver[list[bytes]]):
         if pipe.full:
             return False
         pipe.write(data)
-        self._batcher.queued()
+        self._flusher.queued()
         return True

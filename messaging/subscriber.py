@@ -179,4 +179,4 @@ class XSub(_Subscriber):
         else:
             for pipe in self._pipes:
                 self.offer(pipe, message)
-            self._batcher.queued(len(self._pipes))
+            self._flusher.queued(len(self._pipes))

@@ -26,7 +26,7 @@ async def soon(what: Awaitable[T]) -> T:
 
 def hold_until_next_iteration(socket: Socket) -> None:
     """Let a socket treat all its messages as one burst, however much time passes between them."""
-    socket._batcher.due = math.inf
+    socket._flusher.due = math.inf
 
 
 @asynccontextmanager

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from typing import Any
 
-from covey.messaging.batching import Batcher
+from covey.messaging.batching import Flusher
 from covey.messaging.pipe import Limits, Pipe
 from covey.transports.link import Link, Message
 from covey.transports.zmtp.events import PeerProperties
@@ -87,14 +87,14 @@ class FakeLink:
 
 def ready_pipe(link: Link, limits: Limits = LIMITS) -> tuple[Pipe, FakeHost]:
     host = FakeHost()
-    pipe = Pipe(host, "tcp://x:1", connecting=True, limits=limits, batcher=Batcher())
+    pipe = Pipe(host, "tcp://x:1", connecting=True, limits=limits, flusher=Flusher())
     pipe.link_ready(link, PROPERTIES)
     return pipe, host
 
 
 async def test_messages_written_before_the_link_wait_for_it() -> None:
     host = FakeHost()
-    pipe = Pipe(host, "tcp://x:1", connecting=True, limits=Limits(10, 10), batcher=Batcher())
+    pipe = Pipe(host, "tcp://x:1", connecting=True, limits=Limits(10, 10), flusher=Flusher())
     pipe.write(b"early")
     await asyncio.sleep(0)
     assert pipe.unsent == 1

@@ -25,10 +25,10 @@ from typing import Any, Final
 from covey.internals import ThreadLocal, call_at_end_of_child
 from covey.native import native
 
+from .burst_target import BurstTarget
 from .bursts import MAX_GAP, BurstPredictor
 from .helper import BATCH_TICK, TICK, helper
 from .loop import Loop
-from .outlets import Outlet
 
 SMALL: Final = 4096
 """Smaller messages join a batch without their bytes being counted, because `_MAX_MESSAGES` of them stay below
@@ -62,12 +62,12 @@ class _LastWait(ThreadLocal):  # type: ignore[misc]
 
 
 _last_wait: Final = _LastWait()
-open_batches: Final[dict[int, Batch]] = {}
+open_batches: Final[dict[int, Burst]] = {}
 """The open batches of this process, by their `id`."""
 
 
-class Batch(list[Any]):
-    """The messages that wait to be written together. It is a list, because fast paths append to it directly.
+class Burst(list[Any]):
+    """A socket's current burst. It is the list of the messages in its batch, because fast paths append to it directly.
 
     Such a path may append a single frame below `small` bytes while the batch is shorter than `limit`. Another thread
     may close the batch meanwhile, so it must call `send` if `limit` is 0 afterwards.
@@ -88,7 +88,7 @@ class Batch(list[Any]):
         "_has_large",
         "_max_size",
         "_opened_at",
-        "_outlet",
+        "_target",
         "_thread",
         "_timer",
         "last_sent",
@@ -99,10 +99,10 @@ class Batch(list[Any]):
         "small",
     )
 
-    def __init__(self, loop: Loop, outlet: Outlet) -> None:
+    def __init__(self, loop: Loop, target: BurstTarget) -> None:
         self.loop = loop
-        self._outlet = outlet
-        sender = outlet.sender
+        self._target = target
+        sender = target.sender
         self._accepts = None if sender is None or sender.takes_any_frames else sender.accepts
         self._burst_length = 0
         self._checked_length = 0
@@ -115,7 +115,7 @@ class Batch(list[Any]):
         self.limit = 0
         self.small = 0
         self.min_burst_length = _MIN_BURST_LENGTH
-        self.predictor = BurstPredictor() if outlet.publishes else None
+        self.predictor = BurstPredictor() if target.publishes else None
         self._opened_at = 0.0
 
     # -- without the lock ---------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ class Batch(list[Any]):
         if remaining <= 0:
             return is_long
         if not self.limit:
-            saved_writes = (remaining - 1) * max(1, len(self._outlet.socket.pipes))
+            saved_writes = (remaining - 1) * max(1, len(self._target.socket.pipes))
             return remaining > 1 and (is_long or saved_writes >= _MIN_SAVED_WRITES)
         # Messages join without reading the clock, so a slow stream would otherwise confirm each prediction.
         if now - self._opened_at > len(self) * MAX_GAP:
@@ -200,10 +200,10 @@ class Batch(list[Any]):
 
     def open(self) -> None:
         """Let messages join, as far as the socket has room for them."""
-        sender = self._outlet.sender
+        sender = self._target.sender
         if self or sender is None:
             return
-        count, free_bytes, max_size = self._outlet.room()
+        count, free_bytes, max_size = self._target.room()
         if count <= 1:
             return
         if self._timer is None:
@@ -255,7 +255,7 @@ class Batch(list[Any]):
         messages = self.copy()  # Another thread may still be appending one.
         has_large = self._has_large
         self._has_large = False
-        sender = self._outlet.sender
+        sender = self._target.sender
         assert sender is not None  # Other sockets have no batches.
         del self[: sender.write_many(messages, has_large=has_large)]
         if self:
@@ -282,7 +282,7 @@ class Batch(list[Any]):
     def _on_timer(self) -> None:
         """Write the batch, and stop the timer once the burst has ended."""
         loop = self.loop
-        is_closed = self._outlet.socket.closed
+        is_closed = self._target.socket.closed
         if not is_closed:
             self.write()
         is_active = len(self) > 0 or monotonic() < self.last_sent + BATCH_TICK

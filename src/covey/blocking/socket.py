@@ -26,9 +26,9 @@ from covey.native import POLLIN, native
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
-from .batch import Batch, note_wait, open_batches, send_own_batches
+from .batch import Burst, note_wait, open_batches, send_own_batches
+from .burst_target import BurstTarget
 from .loop import Loop
-from .outlets import Outlet
 
 S = TypeVar("S", bound=Socket)
 T = TypeVar("T")
@@ -75,8 +75,8 @@ class BlockingSocket(Generic[S]):
         self.interruption: Callable[[], Exception] | None = None
         self.received: deque[Message] = deque()
         self.entries: deque[Any] = deque()
-        self._outlet = Outlet(self.socket)
-        self.batch = Batch(loop, self._outlet)
+        self._target = BurstTarget(self.socket)
+        self.batch = Burst(loop, self._target)
         self.is_lockstep = isinstance(self.socket, (Req, Rep))
         self._receives = isinstance(self.socket, Receiver)
         # These are the same socket, for the calls that only some types get.
@@ -155,7 +155,7 @@ class BlockingSocket(Generic[S]):
             batch.write()
             if batch and not self.socket.closed:
                 raise WouldBlock("every peer's queue is full, or there is no peer")
-        self._outlet.send(frames)
+        self._target.send(frames)
         if batch.predictor is not None:
             batch.predictor.count(1)
 

@@ -129,7 +129,7 @@ class Core(BlockingSocket[Socket]):
         try:
             self.send_frames(frames, flags)
         except WouldBlock:
-            if parts is None or self._outlet.sender is None:
+            if parts is None or self._target.sender is None:
                 raise
             # The room has vanished since the first frame. The program would repeat only the last one.
             with self.loop:
@@ -138,14 +138,14 @@ class Core(BlockingSocket[Socket]):
     def _admit(self, first_frame: bytes, flags: int) -> None:
         """Raise WouldBlock unless a message finds room in time. As in libzmq, only its first frame may be refused."""
         timeout = _seconds(0 if flags & _DONTWAIT else self.send_timeout)
-        if timeout is None or (timeout and self._outlet.sender is None):
+        if timeout is None or (timeout and self._target.sender is None):
             return  # The last frame waits, or raises the error of a socket that may not send.
         if self.loop.inproc_endpoints and not self.batch.limit:
             self._read_arrived()  # A disconnection must take effect immediately.
             self._observe()
 
         def has_room() -> bool:
-            return self._outlet.has_room_for(first_frame)
+            return self._target.has_room_for(first_frame)
 
         with self.loop.lock:
             if has_room():

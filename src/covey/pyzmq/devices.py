@@ -12,7 +12,7 @@ from zmq.constants import SocketType
 
 from covey.blocking.loop_group import LoopGroup
 from covey.errors import WouldBlock
-from covey.messaging.forwarding import End, Forwarder, Route, frames_of
+from covey.messaging.forwarding import Direction, End, Forwarder, frames_of
 from covey.messaging.sending import SendsFrames
 from covey.transports.link import Message
 
@@ -36,7 +36,7 @@ def proxy_steerable(frontend: Any, backend: Any, capture: Any = None, control: A
         front = _end(frontend)
         back = _end(backend)
         copies = _end(capture) if isinstance(capture, Socket) else None
-        forwarder = Forwarder(Route(front, back, copies), Route(back, front, copies))
+        forwarder = Forwarder(Direction(front, back, copies), Direction(back, front, copies))
         return _run(forwarder, [frontend, backend, capture], control)
 
 
@@ -48,12 +48,12 @@ def monitored_queue(
         front = _end(in_socket)
         back = _end(out_socket)
         copies = _end(mon_socket)
-        inbound = _MonitoredRoute(front, back, copies, in_prefix)
-        outbound = _MonitoredRoute(back, front, copies, out_prefix)
+        inbound = _MonitoredDirection(front, back, copies, in_prefix)
+        outbound = _MonitoredDirection(back, front, copies, out_prefix)
         return _run(Forwarder(inbound, outbound), [in_socket, out_socket, mon_socket])
 
 
-class _MonitoredRoute(Route):
+class _MonitoredDirection(Direction):
     """One direction of `monitored_queue`, which may join two ROUTERs."""
 
     def __init__(self, source: End, target: End, capture: End, prefix: bytes) -> None:
@@ -113,9 +113,9 @@ def _obey(forwarder: Forwarder, control: End) -> None:
 def _forward(forwarder: Forwarder) -> bool:
     """Forward a batch in each direction, and return whether more may be ready at once."""
     has_more = False
-    for route in forwarder.routes:
-        if route.has_messages and route.full_end() is None:
-            route.forward()
+    for direction in forwarder.directions:
+        if direction.has_messages and direction.full_end() is None:
+            direction.forward()
             # A REP that has answered can receive a waiting request, without any event.
-            has_more = has_more or route.has_messages or route.target.is_lockstep
+            has_more = has_more or direction.has_messages or direction.target.is_lockstep
     return has_more

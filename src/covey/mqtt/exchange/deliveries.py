@@ -23,8 +23,8 @@ from covey.mesh.topics.properties import encode_properties
 
 from ..protocol.messages import Batch
 from ..sessions.session import ClientRoute, Subscription
-from .context import Context
 from .retained_dates import as_rank
+from .retention_state import RetentionState
 from .times import Date, Instant, StatementTime
 
 _MAX_SEEN = 200_000
@@ -58,12 +58,12 @@ class _Seen(NamedTuple):
 class Deliveries:
     """Remembers what subscribers have last got on each topic."""
 
-    def __init__(self, context: Context) -> None:
-        self._messages = context.messages
-        self._dates = context.dates
-        self._reversals = context.reversals
-        self._router = context.router
-        self._write = context.write
+    def __init__(self, shared: RetentionState) -> None:
+        self._messages = shared.messages
+        self._dates = shared.dates
+        self._reversals = shared.reversals
+        self._router = shared.router
+        self._write = shared.write
         self._seen: BoundedTable[int, _Seen] = BoundedTable(_MAX_SEEN)
         """Keyed by the hash of the topic, so that long names take no memory."""
         self._last_words: BoundedTable[int, TopicMessage[Any]] = BoundedTable(_MAX_LAST_WORDS)

@@ -15,9 +15,9 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from ..protocol.messages import Batch
-from .context import Context
 from .ranking import Ranking
 from .retained import Dating, RetainedMessage
+from .retention_state import RetentionState
 from .statements import LastWill, Retained
 from .times import NO_DATE, Date, StatementTime
 
@@ -29,14 +29,14 @@ not all adopt and announce them."""
 class Ownership:
     """Takes over messages and gives them up, and states them for other brokers."""
 
-    def __init__(self, context: Context, ranking: Ranking) -> None:
-        self._uuid = context.uuid
-        self._brokers = context.brokers
-        self._messages = context.messages
-        self._dates = context.dates
-        self._reversals = context.reversals
-        self._mesh = context.mesh
-        self._wills = context.wills
+    def __init__(self, shared: RetentionState, ranking: Ranking) -> None:
+        self._uuid = shared.uuid
+        self._brokers = shared.brokers
+        self._messages = shared.messages
+        self._dates = shared.dates
+        self._reversals = shared.reversals
+        self._mesh = shared.mesh
+        self._wills = shared.wills
         self._ranking = ranking
         self._adoption_due = math.inf
 

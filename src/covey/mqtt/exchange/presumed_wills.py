@@ -15,12 +15,12 @@ from covey.mesh.topics.message import TopicMessage
 
 from ..protocol.messages import Batch
 from ..protocol.properties import batch_from_mesh
-from .context import Context
 from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
 from .ranking import Ranking
 from .retained import NO_ROOM, Dating
+from .retention_state import RetentionState
 from .statements import Retained
 from .times import Date, StatementTime, just_after, time_of_will
 
@@ -29,16 +29,16 @@ class PresumedWills:
     """Presumes the wills of a lost broker, and withdraws them if it returns."""
 
     def __init__(
-        self, context: Context, deliveries: Deliveries, ranking: Ranking, ownership: Ownership
+        self, shared: RetentionState, deliveries: Deliveries, ranking: Ranking, ownership: Ownership
     ) -> None:
-        self._uuid = context.uuid
-        self._brokers = context.brokers
-        self._messages = context.messages
-        self._dates = context.dates
-        self._reversals = context.reversals
-        self._mesh = context.mesh
-        self._accounts = context.accounts
-        self._wills = context.wills
+        self._uuid = shared.uuid
+        self._brokers = shared.brokers
+        self._messages = shared.messages
+        self._dates = shared.dates
+        self._reversals = shared.reversals
+        self._mesh = shared.mesh
+        self._accounts = shared.accounts
+        self._wills = shared.wills
         self._deliveries = deliveries
         self._ranking = ranking
         self._ownership = ownership

@@ -18,7 +18,6 @@ from covey.mesh.topics.properties import RETAINED
 from covey.mesh.values.json_values import to_payload
 
 from ..protocol.properties import batch_from_mesh
-from .context import Context
 from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
@@ -26,6 +25,7 @@ from .presumed_wills import PresumedWills
 from .ranking import Ranking, is_kept_by_broker
 from .retained import Dating
 from .retained_dates import margin_for
+from .retention_state import RetentionState
 from .reversals import Replaced
 from .statements import Retained
 from .times import NO_DATE, UNKNOWN_DATE, Date, Origin, StatementTime, just_after, next_tick, time_replaced_by
@@ -36,18 +36,18 @@ class ProgramValues:
 
     def __init__(
         self,
-        context: Context,
+        shared: RetentionState,
         deliveries: Deliveries,
         ranking: Ranking,
         ownership: Ownership,
         presumed_wills: PresumedWills,
     ) -> None:
-        self._uuid = context.uuid
-        self._brokers = context.brokers
-        self._messages = context.messages
-        self._dates = context.dates
-        self._reversals = context.reversals
-        self._mesh = context.mesh
+        self._uuid = shared.uuid
+        self._brokers = shared.brokers
+        self._messages = shared.messages
+        self._dates = shared.dates
+        self._reversals = shared.reversals
+        self._mesh = shared.mesh
         self._deliveries = deliveries
         self._ranking = ranking
         self._ownership = ownership

@@ -30,9 +30,9 @@ from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import DELETED, encode_properties
 from covey.mesh.values.json_values import to_payload
 
-from .context import Context
 from .predecessors import Predecessor
 from .retained import MAX_RETAINED, Dating, RetainedMessage
+from .retention_state import RetentionState
 from .reversals import MAX_DEATHS
 from .times import NO_DATE, UNKNOWN_DATE, Date, StatementTime
 
@@ -56,12 +56,12 @@ class _Succession(NamedTuple):
 class Ranking:
     """Keeps a broker's messages and deletions in the mesh, and compares them with other values."""
 
-    def __init__(self, context: Context) -> None:
-        self._uuid = context.uuid
-        self._brokers = context.brokers
-        self._messages = context.messages
-        self._dates = context.dates
-        self._mesh = context.mesh
+    def __init__(self, shared: RetentionState) -> None:
+        self._uuid = shared.uuid
+        self._brokers = shared.brokers
+        self._messages = shared.messages
+        self._dates = shared.dates
+        self._mesh = shared.mesh
         self._reranked: BoundedTable[str, None] = BoundedTable(MAX_RETAINED)
         """The topics whose date or marks have changed since running subscriptions got their message or deletion."""
         self._succeeded: BoundedTable[str, _Succession] = BoundedTable(MAX_DEATHS)

@@ -13,12 +13,12 @@ from covey.mesh.topics.dates import future_begins, rank
 
 from ..protocol.messages import Batch
 from ..protocol.properties import is_well_formed
-from .context import Context
 from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
 from .ranking import Ranking
 from .retained import NO_ROOM, Dating, RetainedMessage
+from .retention_state import RetentionState
 from .statements import Retained
 from .times import (
     UNKNOWN_DATE,
@@ -40,16 +40,16 @@ class Replication:
     """Decides between another broker's change and the known state of its topic."""
 
     def __init__(
-        self, context: Context, deliveries: Deliveries, ranking: Ranking, ownership: Ownership
+        self, shared: RetentionState, deliveries: Deliveries, ranking: Ranking, ownership: Ownership
     ) -> None:
-        self._uuid = context.uuid
-        self._brokers = context.brokers
-        self._messages = context.messages
-        self._dates = context.dates
-        self._router = context.router
-        self._mesh = context.mesh
-        self._accounts = context.accounts
-        self._wills = context.wills
+        self._uuid = shared.uuid
+        self._brokers = shared.brokers
+        self._messages = shared.messages
+        self._dates = shared.dates
+        self._router = shared.router
+        self._mesh = shared.mesh
+        self._accounts = shared.accounts
+        self._wills = shared.wills
         self._deliveries = deliveries
         self._ranking = ranking
         self._ownership = ownership

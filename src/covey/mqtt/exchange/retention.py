@@ -21,7 +21,6 @@ from ..protocol.properties import is_well_formed
 from ..sessions.accounting import Accounts
 from ..sessions.router import Router
 from .brokers import Brokers
-from .context import Context
 from .deliveries import Deliveries
 from .mesh import MeshLink
 from .ownership import Ownership
@@ -32,6 +31,7 @@ from .ranking import Ranking
 from .replication import Replication
 from .retained import Dating, RestoredMessage, RetainedMessages
 from .retained_dates import RetainedDates
+from .retention_state import RetentionState
 from .reversals import Reversals
 from .statements import Retained
 from .times import Date, Timestamp
@@ -82,7 +82,7 @@ class Retention:
         self.messages = RetainedMessages(lifetime, on_evicted=mesh.release)
         self.dates = RetainedDates(self.messages, self._follow_step)
         self.wills = ClientWills(mesh, brokers.broadcast)
-        context = Context(
+        shared = RetentionState(
             uuid,
             brokers,
             router,
@@ -94,13 +94,13 @@ class Retention:
             self._reversals,
             self.wills,
         )
-        self.deliveries = Deliveries(context)
-        self.ranking = Ranking(context)
-        self.ownership = Ownership(context, self.ranking)
-        self.replication = Replication(context, self.deliveries, self.ranking, self.ownership)
-        self.presumed_wills = PresumedWills(context, self.deliveries, self.ranking, self.ownership)
+        self.deliveries = Deliveries(shared)
+        self.ranking = Ranking(shared)
+        self.ownership = Ownership(shared, self.ranking)
+        self.replication = Replication(shared, self.deliveries, self.ranking, self.ownership)
+        self.presumed_wills = PresumedWills(shared, self.deliveries, self.ranking, self.ownership)
         self.program_values = ProgramValues(
-            context, self.deliveries, self.ranking, self.ownership, self.presumed_wills
+            shared, self.deliveries, self.ranking, self.ownership, self.presumed_wills
         )
 
     def retain(self, batch: Batch) -> None:

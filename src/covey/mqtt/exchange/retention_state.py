@@ -16,7 +16,7 @@ from .reversals import Reversals
 from .wills import ClientWills
 
 
-class Context(NamedTuple):
+class RetentionState(NamedTuple):
     """The broker around the parts, and the records that they share."""
 
     uuid: UUID

@@ -14,7 +14,7 @@ from covey.messaging.sending import NO_ROOM, Room, Sender, SendsFrames
 from covey.messaging.socket import Socket
 
 
-class Outlet:
+class BurstTarget:
     """The sending side of a socket.
 
     Attributes:
