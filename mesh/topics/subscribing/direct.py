@@ -1,7 +1,7 @@
 """Tells keepers which writers a subscription reads directly, so that they send it no copies of those values.
 
 A writer releases a value of `retain` once it is stored, so a subscription that is not live at the writer can get it
-only from a keeper. Keepers therefore send copies unless they are told otherwise.
+only from a keeper. Keepers therefore send copies unless a subscription declines them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MAX_AWAITED = 10_000
 
 
 class _Keeper:
-    """What one keeper has been told, and is still to be told."""
+    """What has been reported to one keeper, and what is still to be reported."""
 
     def __init__(self) -> None:
         self.direct: dict[UUID, dict[Inbox[Any], int]] = {}
@@ -85,7 +85,7 @@ class DirectWriters:
                 tell(subscription.id, writer, DIRECT_ENDED if has_everything else DIRECT_BROKEN)
 
     def remove_subscription(self, subscription: Inbox[Any], tell: TellKeeper | None = None) -> None:
-        """Forget what one keeper or all were told about a subscription, because they have forgotten it too."""
+        """Forget the reports about a subscription to one keeper or to all, because those have forgotten them too."""
         for one, keeper in self._keepers.items():
             if tell in (None, one):
                 for subscriptions in keeper.direct.values():

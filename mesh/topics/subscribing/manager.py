@@ -370,7 +370,7 @@ class SubscriptionManager(Registry):
         if not has_died:
             self.note_successors(uuid)  # The goodbye may have overtaken its last words.
             self.wills.handle_goodbye(uuid)
-            self._ask_keepers(connection.progress)
+            self._ask_keepers(connection.progress, has_seen_end=connection.has_seen_end)
             return
         self._dead[uuid] = connection, last_seen
         # No message may follow its last words, so either those wait, or the connection ends.
@@ -435,11 +435,13 @@ class SubscriptionManager(Registry):
         for subscription in self.subscriptions:
             subscription.publisher_lost(uuid)
 
-    def _ask_keepers(self, progress: Progress) -> None:
+    def _ask_keepers(self, progress: Progress, *, has_seen_end: bool = False) -> None:
         """Ask keepers for the values that a peer had not sent when it died or left."""
+        # A peer's connection often closes before its goodbye arrives, and a needless request may cost a commit.
+        up_to_date = _ESTABLISHED if has_seen_end else (StreamState.LIVE,)
         for subscription in self.subscriptions:
             wants_values = not (subscription.since or subscription.is_watch)
-            if wants_values and progress.state(subscription) is not StreamState.LIVE:
+            if wants_values and progress.state(subscription) not in up_to_date:
                 self.ask_own_keepers(subscription)
                 for other in self._connections.values():
                     other.refetch_stored(subscription)

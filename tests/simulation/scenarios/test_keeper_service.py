@@ -2,9 +2,11 @@
 
 import asyncio
 import shutil
+from functools import partial
 
 import pytest
 
+from covey.mesh.topics.manager import Topics
 from covey.mesh.topics.storage.store import MessageStore
 from covey.mesh.topics.subscribing.direct import DirectWriters
 from covey.mesh.topics.subscribing.retained import RetainedCopies
@@ -282,3 +284,20 @@ async def test_a_new_node_gets_earlier_events_only_with_lookback(world, tmp_path
     received = await listen(await house.node("display"), lookback=lookback)
     await house.publish(door, b"later")
     assert data(received) == [b"earlier"] * lookback + [b"later"]
+
+
+@simulated
+async def test_a_job_whose_goodbye_is_late_causes_no_commit(world, tmp_path, commits, monkeypatch):
+    peer_exited = Topics.peer_exited
+
+    def exit_later(self, peer, *, has_died):
+        asyncio.get_running_loop().call_later(0.2, partial(peer_exited, self, peer, has_died=has_died))
+
+    monkeypatch.setattr(Topics, "peer_exited", exit_later)
+    house = House(world, tmp_path)
+    await house.keeper(commit_interval=300)
+    received = await house.follow()
+    for value in (b"0", b"1", b"2"):
+        await run_job(house, value)
+        await asyncio.sleep(1)
+    assert (data(received), len(commits)) == ([b"0", b"1", b"2"], 1)

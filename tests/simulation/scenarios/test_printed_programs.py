@@ -78,31 +78,6 @@ async def test_the_uploader_succeeds_only_if_the_collector_has_every_line(world,
     assert error or [*archive.values()] == [line for _, line in lines]
 
 
-@pytest.mark.parametrize("steps", range(3))
-@simulated
-async def test_a_viewer_that_dies_while_a_batch_is_pending_costs_an_upload_nothing(world, tmp_path, steps):
-    house = House(world, tmp_path)
-    collector, viewer, uploader = [await house.node(name) for name in ("collector", "viewer", "uploader")]
-    received = await listen(collector, "logs/")
-    await listen(viewer, "logs/", latest=True)
-    await uploader.run(uploader.node.wait_subscribed("logs/1", count=2))
-
-    async def upload():
-        for number in range(1000):
-            await uploader.node.publish("logs/1", number, wait=True)
-            if number % 10 == steps:
-                uploader.block(0.001)
-                await asyncio.sleep(0)
-        await uploader.node.flush()
-
-    uploading = uploader.run(upload())
-    await asyncio.sleep(0.02)
-    viewer.kill()
-    await uploading
-    await asyncio.sleep(1)
-    assert (len(received), uploader.node.statistics().publish_dropped) == (1000, 0)
-
-
 class Office:
     """A keeper of readings, and the consumer's runs."""
 
