@@ -63,6 +63,8 @@ class SecretTrust(MeshTrust, Trust):
         """The secrets that this node has used; its file has another only if that was replaced by hand."""
         self._remember(secret, *self._used)
         self._is_replaced = False
+        self._read_error: KeyFileError | None = None
+        """Why the secret's file cannot be read since it last changed."""
         self._next_reminder = -inf
         """The loop's time from which a replaced file is reported again."""
         self._version: tuple[int, ...] = ()
@@ -226,12 +228,18 @@ class SecretTrust(MeshTrust, Trust):
 
     def _read(self) -> tuple[tuple[int, ...], Secret | None]:
         """Return the version of the secret's file, and its content if that has changed."""
-        with contextlib.suppress(KeyFileError, OSError):
+        self._read_error = None
+        try:
             status = os.stat(self._secret.path)
             # Deployment tools may give the new file the modification time of the old one.
             version = (status.st_ino, status.st_mtime_ns, status.st_ctime_ns)
             if version != self._version:
                 return version, Secret.load(self._secret.path)
+        except KeyFileError as error:
+            if self._version:  # A pipe is never readable again, nor is root's file after dropping privileges.
+                self._read_error = error
+        except OSError:
+            pass
         return self._version, None
 
     def _merge(self, stored: Secret | None, listener: TrustListener) -> bool:
@@ -257,15 +265,19 @@ class SecretTrust(MeshTrust, Trust):
 
     def _warn_if_replaced(self) -> None:
         now = asyncio.get_running_loop().time()
-        if not self._is_replaced:
+        if self._is_replaced:
+            problem = f"the secret in {self._secret.path} has been replaced, but this program still uses the old one"
+        elif self._read_error is not None:
+            problem = (
+                f"this program uses the old secret, and cannot read the changed file ({self._read_error})"
+            )
+        else:
             self._next_reminder = -inf
-        elif now >= self._next_reminder:
+            return
+        if now >= self._next_reminder:
             self._next_reminder = now + _REMINDER_INTERVAL
             _log.warning(
-                "the secret in %s has been replaced, but this program still uses the old one: former members of "
-                "mesh %r have access until you restart it",
-                self._secret.path,
-                self._mesh,
+                "%s: former members of mesh %r have access until you restart it", problem, self._mesh
             )
 
     def _save(self) -> None:

@@ -54,6 +54,19 @@ async def test_a_replaced_secret_is_reported_at_once_and_every_ten_minutes(world
 
 
 @simulated
+async def test_a_replacement_that_cannot_be_read_is_reported(world, tmp_path, caplog):
+    path = tmp_path / "secret"
+    Secret(bytes(32)).save(path)
+    await Mesh(world, "link").add(secret=Secret.load(path))
+    await asyncio.sleep(20)
+    Secret(bytes(range(32))).save(path, overwrite=True)
+    path.chmod(0o666)
+    await asyncio.sleep(10)
+    assert caplog.text.count("have access until you restart it") == 1
+    assert "chmod" in caplog.text
+
+
+@simulated
 async def test_the_next_secret_is_saved_again_in_a_restored_file(world, tmp_path, caplog):
     path, secret, now = tmp_path / "secret", Secret(bytes(32)), int(time.time())
     secret.succeed(Successor(bytes(range(32)), now + 3000, now + 6000), now)
