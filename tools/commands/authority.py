@@ -172,6 +172,11 @@ def _member_to_renew(issuer: Issuer, member: str) -> Certificate:
         raise click.UsageError(
             f"{len(remaining)} members have the name {member!r}; give the fingerprint of one: {choices}"
         )
+    if remaining and revocations.revokes_certificate(remaining[0]):
+        raise click.UsageError(
+            f"the certificate of {member!r} was replaced by a narrower one that this copy of the authority lacks; "
+            "merge the member's folder once it has accepted that one, or approve the member again"
+        )
     return (remaining or found)[0]  # The authority refuses a revoked key, and says what to do.
 
 

@@ -108,6 +108,19 @@ def test_a_restored_authority_learns_a_member_and_its_guests_from_its_folder(cov
     assert states(covey) == ["revoked", "revoked"]
 
 
+def test_a_restored_authority_does_not_renew_a_withdrawn_certificate(covey: Covey, lab: Path) -> None:
+    join(covey, "m")
+    shutil.copytree(lab, "backup")
+    covey("join", "approve", "m/request", "--yes", "--publish", "a")
+    shutil.copy(lab / "revocations", "list")
+    shutil.rmtree(lab)
+    shutil.move("backup", lab)
+    covey("authority", "merge", "list")
+    assert "merge the member's folder" in covey("authority", "renew", "m", status=2).errors
+    covey("authority", "merge", "m")
+    assert covey("authority", "renew", "m", "--json").fields["permissions"]["publish"] == ["a"]
+
+
 @pytest.mark.parametrize("rotates", [False, True])
 def test_a_renewed_guest_keeps_its_key(covey: Covey, lab: Path, rotates: bool) -> None:
     covey("authority", "admit", "--mqtt", "lamp", "--valid", "1d", "--publish", "lamp/**")
