@@ -5,15 +5,17 @@ It never waits. `covey.proxy` drives it from tasks, and the pyzmq backend from a
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from struct import Struct
 from typing import Any, cast
 
 from covey.errors import CoveyError, SocketClosed, UsageError, WouldBlock
-from covey.transports.link import Message, message_size
+from covey.transports.link import Message
 
 from .dealer_router import Router
 from .pipe import LARGE, Pipe, any_large
+from .pubsub import Publisher
 from .receiving import Receiver
 from .reqrep import Rep, Req
 from .sending import AddressedSender, BalancedSender, Sender, SendsFrames
@@ -24,7 +26,7 @@ _MAX_BATCH = 1000
 _PEERS_PER_MESSAGE = 4
 """A batch is written in one piece for each peer, unless the socket has more than this many peers for each message.
 Visiting all of them would then cost more than it saves."""
-_MIN_BULK = 4
+_MIN_BULK = 8
 """Fewer messages are queued singly, which costs less than asking the socket for its room."""
 _COUNTER = Struct("=Q")
 
@@ -45,7 +47,14 @@ class End:
         self.is_lockstep = isinstance(socket, (Req, Rep))
         self.receiver = cast("Receiver[Any]", socket)
         """The socket, for use if it `receives`."""
-        self._sender = socket if isinstance(socket, Sender) and socket.writes_in_bulk else None
+        # Asking a socket whether it accepts each message would cost as much as sending them singly.
+        takes_lists = isinstance(socket, Sender) and socket.writes_in_bulk and socket.takes_any_frames
+        self._bulk_sender = cast("Sender", socket) if takes_lists else None
+        self._write_one: Callable[[Sequence[bytes]], None]
+        if isinstance(socket, Publisher):
+            self._write_one = socket.write_one
+        elif self.sends:
+            self._write_one = cast("SendsFrames", socket).send_multipart_nowait
         self._is_router = isinstance(socket, Router)
         self._pipes = socket.pipes
         self._full_pipes: list[Pipe] = []
@@ -97,24 +106,22 @@ class End:
 
     def _write_in_bulk(self, messages: list[Message]) -> int:
         """Queue the first messages, as far as none of them can wait or fail; return how many."""
-        sender = self._sender
+        sender = self._bulk_sender
         if sender is None or sender.closed or any_large(messages):
             return 0
         count = 0
         while count < len(messages):
             room = sender.bulk_room()
-            part = messages[count : count + room.messages]
-            if room.max_size < LARGE or not sender.takes_any_frames:
-                del part[_accepted_count(sender, part, room.max_size) :]
-            if not part:
+            if (
+                room.messages <= 0 or room.max_size < LARGE
+            ):  # A bulk write would not tell which one is too large.
                 break
-            count += sender.write_many(part)
+            count += sender.write_many(messages[count : count + room.messages])
         return count
 
     def _write_singly(self, messages: list[Message], count: int) -> tuple[int, CoveyError | None]:
         """Queue the messages after the first `count`; return the new count, and the error that stopped it."""
-        sender = self._sender
-        write = cast("SendsFrames", self.socket).send_multipart_nowait if sender is None else sender.write_one
+        write = self._write_one
         try:
             for message in messages[count:]:
                 if not isinstance(message, bytes):
@@ -127,15 +134,6 @@ class End:
         except CoveyError as error:
             return count, error
         return count, None
-
-
-def _accepted_count(sender: Sender, messages: list[Message], max_size: int) -> int:
-    """Return how many of the first messages a socket accepts for a bulk write."""
-    for ahead, message in enumerate(messages):
-        size = message_size(message)
-        if size > max_size or not sender.accepts(frames_of(message), size, ahead):
-            return ahead
-    return len(messages)
 
 
 class Direction:

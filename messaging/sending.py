@@ -329,7 +329,12 @@ class BalancedSender(Sender):
             else:
                 return await self._send_in_chunks(batch, self._queue_converted, _CHUNK)
         if type(messages) in EAGER_COLLECTIONS:
-            return await self._send_in_chunks(messages, self._queue_chunk, _CHUNK)
+            backlog = [*messages]
+            count = len(backlog)
+            is_one_step = count <= _CHUNK and not self._flusher.must_yield
+            if not (is_one_step and self._queue_chunk(backlog)):
+                await self._send_in_chunks(backlog, self._queue_chunk, _CHUNK)
+            return count
         count = 0
         for data in messages:  # An iterator may pause between its messages.
             count += 1
@@ -470,6 +475,9 @@ class BalancedSender(Sender):
         """Deal messages out round-robin, as long as a peer has room."""
         writable = self._writable
         self._only = None
+        if len(writable) == 1 and len(messages) < writable[0].room and not has_large:
+            writable[0].write_many(messages)  # The usual case needs no dealing, and cannot fill the queue.
+            return len(messages)
         sent = 0
         while writable and sent < len(messages):
             pipes = [*islice(writable, len(messages) - sent)]

@@ -35,6 +35,7 @@ T = TypeVar("T")
 CAN_RECEIVE = 1
 CAN_SEND = 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
+_BOTH = CAN_RECEIVE | CAN_SEND
 _LOOP_INTERVAL = 0.001
 """Seconds between runs of the event loop during a burst. The sending thread never waits then, so nothing else would
 handle new peers and heartbeats."""
@@ -425,7 +426,7 @@ class BlockingSocket(Generic[S]):
             self.send_batches(will_wait=timeout != 0)
         if timeout is not None and timeout < MAX_SENDER_DELAY and wanted & CAN_RECEIVE:
             self.collect()
-        if wanted == CAN_RECEIVE | CAN_SEND and self.state == CAN_SEND:
+        if wanted == _BOTH and self.state == CAN_SEND:
             self._read_arrived()  # The socket is ready already, so no wait would read for it.
             if state := self.state:
                 self.check()
