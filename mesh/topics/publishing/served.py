@@ -10,7 +10,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from ..message import Role, StoredMessage
+from ..message import Role, StoredMessage, TopicMessage
 from ..pattern import TopicPattern
 from ..stored_frames import as_message, history_frame, stored_frame
 from ..wire import WITH_NUMBER, Kind
@@ -20,9 +20,30 @@ if TYPE_CHECKING:
     from covey.messaging.waiting import WaitQueue
     from covey.security.trust.patterns import Patterns
 
+    from ..host import TopicHost
     from ..inbox import Inbox
-    from ..subscribing.direct import TellKeeper
-    from ..subscribing.manager import SubscriptionManager
+    from ..tombstones import TombstoneLog
+
+_TellKeeper = Callable[[int, UUID, int], None]
+
+
+class OwnSubscriptions(Protocol):
+    """The subscribing half of this node; `SubscriptionManager` implements it."""
+
+    host: TopicHost
+    tombstones: TombstoneLog
+    by_id: dict[int, Inbox[Any]]
+
+    def put_stored(
+        self,
+        subscription: Inbox[Any],
+        message: TopicMessage[Any],
+        keeper: _TellKeeper,
+        *,
+        is_writer_running: bool,
+    ) -> None:
+        """Give a subscription a keeper's message, unless it gets that from its publisher."""
+        ...
 
 
 class ServedSubscriber(Protocol):
@@ -174,7 +195,7 @@ class LocalSubscription(ServedSubscription):
         is_requested: whether it has asked for those since that task began.
     """
 
-    def __init__(self, inbox: Inbox[Any], manager: SubscriptionManager, tell_keeper: TellKeeper) -> None:
+    def __init__(self, inbox: Inbox[Any], manager: OwnSubscriptions, tell_keeper: _TellKeeper) -> None:
         super().__init__(inbox.matcher)
         self.inbox = inbox
         self.is_answering = False
