@@ -186,6 +186,11 @@ async def _check_as_member(
         return findings
     if not seen:
         text = "no seed relays connections to this host: the seeds are in another mesh, or do not support relaying"
+        if options.seeds and options.relay is not False:
+            return [
+                *findings,
+                warning("seed", text, "let the seed's machine join this mesh, and restart the seed"),
+            ]
         return [*findings, note("seed", text)]
     for place in seen:
         address = parse_tcp(f"tcp://{place}", for_bind=False).host

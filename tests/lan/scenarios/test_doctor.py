@@ -429,6 +429,15 @@ async def test_working_and_missing_seeds(lan: LanFactory) -> None:
     found.says("seed", "fault", f"there is no seed or hub at {second.name}:5999", "--gossip-bind")
 
 
+async def test_a_seed_that_is_not_a_member(lan: LanFactory, tmp_path: Path) -> None:
+    first, second = lan(2).hosts
+    node = await second.start([*COVEY, "agent", "--json", "--gossip-bind", "tcp://*:5670"])
+    await node.read_json(event="started")
+    Secret.generate().save(tmp_path / "secret")
+    found = await doctor(first, "--seed", second.name, "--secret-file", str(tmp_path / "secret"))
+    found.says("seed", "warning", "no seed relays", "join this mesh")
+
+
 async def test_ports_of_nodes_that_a_firewall_drops(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     await answering(second)
