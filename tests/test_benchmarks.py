@@ -53,7 +53,7 @@ def test_the_traffic_benchmark_runs_on_one_machine() -> None:
 def test_the_benchmark_of_patterns_runs_every_case() -> None:
     heading, _, *rows = table_of("patterns", "--smoke", "--rounds=1", "--default-hwm")
     assert heading[1:] == ["pyzmq on libzmq", "pyzmq on covey", "`covey.blocking`", "covey with asyncio"]
-    assert [sum("(" in cell for cell in row) for row in rows] == [3, 3, 2, 3, 2, 2, 3, 3, 3]
+    assert [sum("(" in cell for cell in row) for row in rows] == [3, 3, 3, 3, 2, 3, 2, 2, 3, 3, 3, 3]
 
 
 @pytest.mark.lan
