@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from covey.unexpected import contained
 
-from .constants import CLASS_IN, TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_TXT
+from .constants import CLASS_IN, TYPE_A, TYPE_AAAA, TYPE_PTR, TYPE_SRV, TYPE_TXT
 
 if TYPE_CHECKING:
     from zeroconf import DNSRecord
@@ -71,13 +71,18 @@ class Refresher:
         self._retries.pop(name, None)
 
     def reconfirm(self) -> None:
-        """Let all records expire soon unless they are answered again, as the network has changed."""
+        """Let records expire soon unless they are answered again, as the network has changed.
+
+        Pointers are kept, because the port decides whether a service is present. Avahi does not repeat a pointer to a
+        machine on which another program lists it as a known answer.
+        """
         from zeroconf import current_time_millis
 
         now = current_time_millis()
         created = now - _RECONFIRM_TTL * 1000 * _REFRESH_PERCENT / 100
         expiry = created + _RECONFIRM_TTL * 1000
-        records = [record for record in self._zone.zeroconf.cached() if not record.is_expired(expiry)]
+        cached = self._zone.zeroconf.cached()
+        records = [record for record in cached if record.type != TYPE_PTR and not record.is_expired(expiry)]
         for record in records:
             record.created = created
             record.ttl = _RECONFIRM_TTL
@@ -100,9 +105,8 @@ class Refresher:
             ports = self._valid(name, (TYPE_SRV,), now)
             hosts = {record.server for record in ports if isinstance(record, DNSService)}
             addresses = [record for host in hosts for record in self._valid(host, (TYPE_A, TYPE_AAAA), now)]
-            is_expiring = any(
-                record.get_expiration_time(_REFRESH_PERCENT) <= now for record in ports + addresses
-            )
+            records = ports + addresses + self._valid(name, (TYPE_TXT,), now)
+            is_expiring = any(record.get_expiration_time(_REFRESH_PERCENT) <= now for record in records)
             if addresses and not is_expiring:
                 self._retries[name] = _Retry()
             elif retry.due <= now / 1000:

@@ -34,6 +34,27 @@ input()
 """
 """A device with short-lived records, which changes its address without an announcement after a line of input."""
 
+SUPPRESSED = """
+import sys
+from zeroconf import DNSPointer, IPVersion, ServiceInfo, Zeroconf
+class Responder(Zeroconf):
+    is_suppressed = False
+    def async_send(self, out, *args, **kwargs):
+        if self.is_suppressed:
+            out.answers[:] = [answer for answer in out.answers if not isinstance(answer[0], DNSPointer)]
+        super().async_send(out, *args, **kwargs)
+responder = Responder([sys.argv[1]], ip_version=IPVersion.V4Only)
+responder.register_service(ServiceInfo(
+    "_http._tcp.local.", "Printer._http._tcp.local.", 80, parsed_addresses=[sys.argv[1]], server="printer.local."
+))
+input()
+responder.is_suppressed = True
+print("suppressed", flush=True)
+input()
+"""
+"""A device that stops sending its pointer after a line of input. Avahi does so for all programs of a machine while one
+of them lists the pointer as a known answer."""
+
 
 def ports(browser):
     return {service.name: service.port for service in browser.services}
@@ -98,6 +119,21 @@ async def test_a_browser_drops_the_services_of_a_network_that_it_has_left(lan):
     await browser.read_json(kind="found")
     laptop.cut(carrier=True)
     assert (await browser.read_json(kind="lost"))["name"] == "Kitchen"
+
+
+async def test_a_browser_keeps_a_service_whose_port_answers_on_a_changed_link(lan):
+    laptop, printer = lan(2).hosts
+    with laptop.inside():
+        async with covey.browse("_http._tcp") as browser:
+            device = await printer.start([sys.executable, "-c", SUPPRESSED, printer.address])
+            await until(lambda: browser.services)
+            await device.write("\n")
+            await device.read_until("suppressed")
+            laptop.change_address("10.77.0.21/24")
+            await asyncio.sleep(
+                22
+            )  # Records in doubt last 10 s, and zeroconf removes expired ones every 10 s.
+            assert ports(browser) == {"Printer": 80}
 
 
 async def test_a_browser_refreshes_what_it_lists(lan):
