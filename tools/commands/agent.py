@@ -194,9 +194,8 @@ def command(
             if servers.mqtt or servers.api:
                 broker = await _start_broker(stack, node, options, servers, tls, page, drain=drain)
             if page is not None:
-                catalog_of(
-                    node
-                )  # Only a running catalog notices a port that is lost before the first request.
+                # Only a running catalog notices a port that is lost before the first request.
+                catalog_of(node)
                 url = await stack.enter_async_context(page)
                 if tls is not None:
                     write_notice(f"the page's port also accepts HTTPS; {tls.description}")
