@@ -539,6 +539,8 @@ class _Health:
             return 1
         if failure is None:
             return settings.check_successes or (_THRESHOLD if self._was_up else 1)
+        if settings.check == "listens" and settings.check_failures:
+            return settings.check_failures  # A closed port is all that this check can find.
         if failure.is_conclusive:
             return 1
         # By default, waiting for a second timeout would keep a frozen server in DNS for too long.

@@ -70,7 +70,8 @@ _SECONDS: dict[str, Any] = {"type": TimeRange(min=0), "show_default": True, "met
     "--check-failures",
     type=click.IntRange(min=1),
     metavar="COUNT",
-    help="Failed checks in a row that take the port down. Default: 2, or 1 timeout. A closed port is down at once.",
+    help="Failed checks in a row that take the port down. Default: 2, or 1 timeout or closed port. With --check tcp"
+    " or a path, a closed port is always down at once.",
 )
 @click.option(
     "--check-successes",
