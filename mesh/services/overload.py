@@ -23,8 +23,6 @@ _MARGIN = 1.25
 """Allows for the way back of an answer. A provider does not see whether that has arrived in time."""
 _LASTING_SKIPS = 8
 """The skips that show a lasting overload. One timeout of a late call does too."""
-_CALM_CALLS = 32
-"""The answers without a skip or a late timeout after which an overload is over."""
 
 
 def is_late(time_left: float, timeout: float) -> bool:
@@ -38,43 +36,45 @@ class OverloadGuard:
     Normally, it skips only a call that has waited for most of its timeout, and lacks the time for the shortest recent
     answer. If durations vary, the calls that just pass that test still time out. Under lasting overload, the guard is
     therefore *strict*: a late call needs the time for the longest recent call of similar length, and a margin.
+
+    Attributes:
+        skips: the calls that were skipped since the service last kept up.
     """
 
     def __init__(self, slots: int) -> None:
         self._recent: deque[tuple[float, bool]] = deque()
         """The duration of each call, and whether it was answered. One that timed out would have taken longer."""
-        self._skips = 0
-        self._calm_calls = 0
+        self.skips = 0
         self.set_slots(slots)
 
     def set_slots(self, slots: int) -> None:
         """Remember more calls than run at once, or one stall of a database would make all recent answers slow."""
-        self._recent = deque(self._recent, maxlen=_RECENT_CALLS + min(slots, _MAX_SLOTS))
+        self._slots = min(slots, _MAX_SLOTS)
+        self._recent = deque(self._recent, maxlen=_RECENT_CALLS + self._slots)
 
     def note_answer(self, duration: float) -> None:
         """Count an answer, or the first item of a stream."""
         self._recent.append((duration, True))
-        self._calm_calls += 1
-        if self._calm_calls == _CALM_CALLS:
-            self._skips = 0
 
     def note_late_timeout(self, duration: float, *, is_answered: bool) -> None:
         """Count a call that started late and ran out of time. A handler that cannot be cancelled still answers it."""
         self._recent.append((duration, is_answered))
-        self._skips = _LASTING_SKIPS
-        self._calm_calls = 0
+        self.skips = _LASTING_SKIPS
 
     def note_skip(self) -> None:
         """Count a skipped call."""
-        self._skips += 1
-        self._calm_calls = 0
+        self.skips += 1
+
+    def note_calm(self) -> None:
+        """End an overload, because a call has found a free slot that no other wants."""
+        self.skips = 0
 
     def is_hopeless(self, time_left: float, timeout: float) -> bool:
         """Whether a late call should leave its slot to others."""
-        if not self._recent:
-            return False
+        if len(self._recent) <= self._slots:
+            return False  # The first calls may all have waited for the handler to load something.
         shortest = min((duration for duration, is_answered in self._recent if is_answered), default=inf)
-        if self._skips < _LASTING_SKIPS:
+        if self.skips < _LASTING_SKIPS:
             return time_left < min(timeout / 2, shortest)
         longest = max(duration for duration, _ in self._recent)
         if shortest == inf:

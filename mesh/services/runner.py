@@ -368,6 +368,8 @@ class Runner:
                 self._end(execution, SKIPPED)
                 return
             execution.time_left = time_left
+        elif self._overload.skips and self._has_found_free_slot(execution):
+            self._overload.note_calm()
         began = time.monotonic()
         execution.started_at = began
         call = execution.call
@@ -398,6 +400,10 @@ class Runner:
     def _has_rivals(self, execution: Execution) -> bool:
         """Whether other calls wait for the slot that a call has just got."""
         return len(self.running) + len(self.waiting) > self.slots or execution.has_remote_rivals()
+
+    def _has_found_free_slot(self, execution: Execution) -> bool:
+        """Whether a call has not waited here, and no other waits behind it."""
+        return execution.waiting_since == -inf and not self._has_rivals(execution)
 
     def _returned(self, execution: Execution, answer: Any, error: BaseException | None) -> None:
         if type(answer) in _PLAIN_TYPES or not _needs_task(answer):

@@ -103,6 +103,7 @@ async def test_late_calls_that_time_out_do_not_count_against_providers_that_answ
 @simulated
 async def test_a_skipped_call_fails_at_its_timeout_and_the_last_one_is_tried(world):
     caller = await start(world, [wait], limit=1)
+    await ask(caller, 1, 1.5)
     began = world.now
     first, skipped, last = [ask(caller, seconds, 1.5) for seconds in (1, 0, 0)]
     assert await first is None
@@ -114,6 +115,7 @@ async def test_a_skipped_call_fails_at_its_timeout_and_the_last_one_is_tried(wor
 @simulated
 async def test_a_call_with_a_short_timeout_is_tried_if_it_has_hardly_waited(world):
     caller = await start(world, [wait], limit=1)
+    await ask(caller, 2, 30)
     first = ask(caller, 2, 30)
     await asyncio.sleep(1.9)
     assert await asyncio.gather(first, ask(caller, 0, 0.5), ask(caller, 0, 0.5)) == [None] * 3
@@ -125,6 +127,29 @@ async def test_no_short_call_is_skipped_after_a_stall_of_all_slots(world):
     await ask(caller, 0.01, 5)
     calls = [ask(caller, seconds, 5) for seconds in [3] * 32 + [0.01] * 100]
     assert not any(await asyncio.gather(*calls))
+
+
+@pytest.mark.parametrize(("providers", "limit"), [(1, 1), (1, 4), (3, 1)])
+@simulated
+async def test_no_call_is_skipped_because_the_first_ones_were_slow(world, providers, limit):
+    caller = await start(world, [wait] * providers, limit)
+    calls = [ask(caller, seconds, 5) for seconds in [3] * providers * limit + [0.02] * 40]
+    assert not any(await asyncio.gather(*calls))
+
+
+@pytest.mark.parametrize(("providers", "limit"), [(1, 4), (4, 1)])
+@simulated
+async def test_one_slow_batch_does_not_make_later_ones_fail(world, providers, limit):
+    caller = await start(world, [wait] * providers, limit)
+
+    async def has_timeouts(seconds):
+        return any(await asyncio.gather(*(ask(caller, seconds, 3.2) for _ in range(12))))
+
+    results = []
+    for seconds in (1, 1.4, 1, 1):
+        results.append(await has_timeouts(seconds))
+        await asyncio.sleep(1)
+    assert results == [False, True, False, False]
 
 
 @simulated
