@@ -197,8 +197,10 @@ async def mqtt_ports(
 
 async def _announce(options: MeshOptions, port: int) -> None:
     """Announce the broker until cancelled."""
+    # The host name is derived from this name, and must outlast a restart, because devices save it.
+    name = options.name.removesuffix(f"-{os.getpid()}")
     try:
-        async with advertise(options.name, _SERVICE_TYPE, port, interfaces=options.interfaces):
+        async with advertise(name, _SERVICE_TYPE, port, interfaces=options.interfaces):
             await asyncio.Event().wait()
     except CoveyError as error:
         _log.info("devices cannot find this MQTT broker by mDNS: %s", error)

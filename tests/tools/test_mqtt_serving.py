@@ -30,6 +30,20 @@ async def test_devices_find_a_broker_and_members_see_its_port(lan: LanFactory) -
     assert "mqtt:1885" in listed.output
 
 
+@pytest.mark.lan
+async def test_a_broker_keeps_its_host_name_when_it_restarts(lan: LanFactory) -> None:
+    kitchen, cellar = lan(["kitchen", "cellar"]).hosts
+    browser = await cellar.start([*COVEY, "browse", "_mqtt._tcp", "--follow", "--json"])
+    hosts = []
+    for _ in range(2):
+        broker = await kitchen.start([*COVEY, "mqtt"])
+        hosts.append((await browser.read_json(event="found"))["host"])
+        broker.terminate()
+        await browser.read_json(event="lost")
+        await broker.wait()
+    assert hosts[0] == hosts[1]
+
+
 PROBE = """
 import base64, http.client, socket, ssl, sys
 host, certificate, password = sys.argv[1:]
