@@ -26,6 +26,7 @@ from covey.unexpected import note
 
 from ..values.codec import MSGPACK, check_type, decode_value, decoder, parse_value
 from ..values.deferred import DeferredType
+from ..values.models import alternatives, is_pydantic
 from .callback import CallbackRunner, check_callback
 from .dates import is_undated, sent_of
 from .ledger import Ledger
@@ -52,6 +53,9 @@ which peers suspect this node."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it. Memory has probably run out, so an immediate
 retry would fail too."""
+_MODEL_BATCH = 16
+"""The pydantic models that are built ahead of the application. Each consists of many objects, and the garbage collector
+would spend as long on a whole burst of them as it takes to build them."""
 _NIL = msgspec.msgpack.encode(None)
 _ids = count(1)
 
@@ -167,6 +171,7 @@ class Inbox(MessageQueue, Generic[T]):
         self._converts = kind is not Any and not is_deferred
         """Whether messages get their typed values as they leave the queue."""
         check_type(kind)
+        self._builds_models = self._converts and any(map(is_pydantic, alternatives(kind)))
 
     # -- received messages
 
@@ -200,6 +205,9 @@ class Inbox(MessageQueue, Generic[T]):
             count = len(messages)
             if is_expected and at_once:
                 self._taken = messages[::-1]
+            elif self._builds_models:
+                for start in range(0, count, _MODEL_BATCH):
+                    self._queue(messages[start : start + _MODEL_BATCH], waits=waits)
             else:
                 self._queue(messages, waits=waits)
         except Exception as error:

@@ -267,3 +267,23 @@ async def test_next_many_waits_for_at_most_its_timeout():
             await subscription.next_many(timeout=0)
         inbox.put_many([TopicMessage("t", data, SENDER) for data in (b"1", b"2", b"3")])
         assert [message.data for message in await subscription.next_many(timeout=60)] == [b"1", b"2", b"3"]
+
+
+@pytest.mark.needs("pydantic")
+async def test_a_burst_of_models_is_built_as_it_is_read():
+    import pydantic
+
+    built = []
+
+    class Order(pydantic.BaseModel):
+        number: int
+
+        def model_post_init(self, _context):
+            built.append(self.number)
+
+    payloads = [msgspec.msgpack.encode({"number": number}) for number in range(500)]
+    async with Record().make(Order) as inbox:
+        inbox.put_many([TopicMessage("t", data, SENDER, encoding=Encoding.MSGPACK) for data in payloads])
+        first = await anext(inbox)
+        assert len(built) < 50
+        assert [message.value.number for message in (first, *await inbox.next_many())] == list(range(500))
