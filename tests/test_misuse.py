@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from collections.abc import Iterable
 
 import pytest
 
@@ -41,8 +42,13 @@ async def test_objects_that_need_an_async_statement_say_so():
         for items in (node.stream("echo"), node.map("echo", [1])):
             with pytest.raises(TypeError, match=r"write `async for \w+ in node\."):
                 await items
-            with pytest.raises(TypeError, match=r"needs `async for`.*covey\.blocking"):
-                list(items)
+        with pytest.raises(TypeError, match=r"needs `async for`.*covey\.blocking"):
+            list(node.map("echo", [1]))
+
+
+async def test_other_libraries_do_not_take_a_stream_for_a_synchronous_iterable():
+    async with covey.Node("a") as node:
+        assert not isinstance(node.stream("echo"), Iterable)
 
 
 async def test_a_handler_may_still_return_a_stream():

@@ -120,7 +120,7 @@ class _Inbox:
 
 
 @asynchronous
-@explains_misuse("a stream", "`async for item in node.stream(...)`")
+@explains_misuse("a stream", "`async for item in node.stream(...)`", explains_for=False)
 class AnswerStream(Generic[R]):
     """The items of `Node.stream` as they arrive: `async for item in node.stream(...)`.
 

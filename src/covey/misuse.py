@@ -9,7 +9,7 @@ from typing import Any, NoReturn, TypeGuard, TypeVar
 T = TypeVar("T")
 
 
-def explains_misuse(noun: str, usage: str) -> Callable[[T], T]:
+def explains_misuse(noun: str, usage: str, *, explains_for: bool = True) -> Callable[[T], T]:
     """Let a class raise a helpful TypeError for `await`, and for `with` or `for` without `async`.
 
     Type checkers do not see the added methods, so they still reject these mistakes.
@@ -17,6 +17,8 @@ def explains_misuse(noun: str, usage: str) -> Callable[[T], T]:
     Args:
         noun: what to call an instance, such as "a subscription".
         usage: the code to write instead of `await`.
+        explains_for: False for an object that is passed to other libraries. The added `__iter__` would make httpx, for
+            example, take it for a synchronous iterable.
     """
 
     def raising(message: str) -> Callable[..., NoReturn]:
@@ -31,7 +33,7 @@ def explains_misuse(noun: str, usage: str) -> Callable[[T], T]:
         cls.__await__ = raising(f"{noun} cannot be awaited; write {usage}")
         # `with` requires both methods before it calls the first.
         cls.__enter__ = cls.__exit__ = raising(f"{noun} needs `async with`; {advice}")
-        if hasattr(cls, "__aiter__"):
+        if explains_for and hasattr(cls, "__aiter__"):
             cls.__iter__ = raising(f"{noun} needs `async for`; {advice}")
         return cls
 
