@@ -94,7 +94,9 @@ def _contradicts(given: Any, expected: list[Any]) -> bool:
 def _is_nominal(kind: Any) -> bool:
     """Return whether a type is a class whose instances belong to it by inheritance."""
     is_structural = getattr(kind, "_is_protocol", False) or hasattr(kind, "__required_keys__")
-    return kind is not Any and isinstance(kind, type) and not is_structural
+    # A class such as pydantic's `AwareDatetime` only stands for a constraint on another type.
+    is_constraint = hasattr(kind, "__get_pydantic_core_schema__") and not is_record(kind)
+    return kind is not Any and isinstance(kind, type) and not (is_structural or is_constraint)
 
 
 def _parameter_type(handler: Handler) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Annotated, Any, Protocol, TypedDict, TypeVar
 
 import pytest
@@ -168,6 +169,14 @@ async def test_a_handler_that_expects_the_request_causes_a_warning(enter, caplog
 )
 def test_other_handlers_cause_no_warning(caplog, handler):
     check_annotation("plan", handler, Plan)
+    assert caplog.messages == []
+
+
+@pytest.mark.needs("pydantic")
+def test_a_constraint_of_pydantic_contradicts_no_annotation(caplog):
+    import pydantic
+
+    check_annotation("plan", annotated(Call[datetime]), pydantic.AwareDatetime)
     assert caplog.messages == []
 
 
