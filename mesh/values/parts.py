@@ -68,15 +68,17 @@ def may_hold_dataclass(value: Any) -> bool:
     for depth in range(_MAX_SEARCH_DEPTH):
         if PLAIN_TYPES.issuperset(map(type, level)):
             return False
-        if _BUILT_IN_TYPES.issuperset(map(type, level)):
+        kinds = set(map(type, level))
+        if kinds <= _BUILT_IN_TYPES:
             if len(level) < _MANY_PARTS:
                 level = gc.get_referents(*level)
                 continue
             if _is_built_in(level):
                 return False
 
-        kinds = set(map(type, level))
         kinds_with_parts = set(filter(_has_parts, kinds))
+        if not kinds_with_parts:
+            return False
         classes = kinds_with_parts - _CONTAINER_SET
         if any(map(is_pydantic, classes)):
             return True
