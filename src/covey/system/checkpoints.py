@@ -22,7 +22,7 @@ _RETRY_DELAY = 60.0
 class IdleCheckpoint:
     """Schedules the checkpoints of a database in WAL mode. By itself, SQLite makes one only after 4 MB of changes.
 
-    Only `is_due` may be used outside the database's thread.
+    Only `is_due` and `postpone` may be used outside the database's thread.
     """
 
     def __init__(self, database: sqlite3.Connection) -> None:
@@ -40,6 +40,11 @@ class IdleCheckpoint:
         if self._database.total_changes != self._changes:
             self._changes = self._database.total_changes
             self._due_at = time.monotonic() + _IDLE_TIME
+
+    def postpone(self) -> None:
+        """Postpone a scheduled checkpoint, because changes are being collected for the next transaction."""
+        if self._due_at != inf:
+            self._due_at = max(self._due_at, time.monotonic() + _IDLE_TIME)
 
     @contextmanager
     def ignoring_changes(self) -> Iterator[None]:

@@ -251,6 +251,19 @@ async def test_a_copy_of_an_idle_file_is_a_backup(world, tmp_path, holder):
     assert await house.get() == [b"21"]
 
 
+@simulated
+async def test_a_commit_interval_causes_no_checkpoints_while_messages_arrive(world, tmp_path):
+    house, file = House(world, tmp_path), tmp_path / "keeper.db"
+    await house.keeper(commit_interval=10)
+    sensor = await house.node("sensor")
+    await asyncio.sleep(5)
+    for value in range(35):
+        await house.publish(sensor, b"reading %d" % value)
+    assert b"reading" not in file.read_bytes()
+    await asyncio.sleep(15)
+    assert b"reading 34" in file.read_bytes()
+
+
 @pytest.mark.parametrize("fault", ["stop", "unplug"])
 @simulated
 async def test_a_subscriber_does_not_decide_the_status_of_a_retained_value(world, tmp_path, fault):
