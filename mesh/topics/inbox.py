@@ -92,6 +92,8 @@ class Inbox(MessageQueue, Generic[T]):
     keeper_clock: ClockSteps | None = None
     """For the subscription of a keeper, the steps of the clock, which are taken out of the dates of its messages. It
     also gets all values of other keepers, because only its file shows which of them are news."""
+    read_interval: float = 0.0
+    """Seconds for which its reader leaves messages queued on purpose, so that they do not count as late."""
     is_snapshot: bool = False
     """Whether it only collects the values for a `get`, and takes no live messages."""
     is_eager: bool = False
@@ -449,7 +451,7 @@ class Inbox(MessageQueue, Generic[T]):
         if waits or message.kept or self._has_warned_of_delay:
             return
         age = time.time() - message.sent
-        if age > MAX_DELAY:
+        if age > MAX_DELAY + self.read_interval:
             self.warn_of_delay(message.topic, age, "the program reads too slowly")
 
     def warn_of_delay(self, topic: str, seconds: float, reason: str) -> None:

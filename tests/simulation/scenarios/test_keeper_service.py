@@ -264,6 +264,16 @@ async def test_a_commit_interval_causes_no_checkpoints_while_messages_arrive(wor
     assert b"reading 34" in file.read_bytes()
 
 
+@simulated
+async def test_a_commit_interval_is_not_reported_as_slow_reading(world, tmp_path, caplog):
+    house = House(world, tmp_path)
+    await house.keeper(commit_interval=30)
+    sensor = await house.node("sensor")
+    for value in range(40):
+        await house.publish(sensor, value)
+    assert "reads too slowly" not in caplog.text
+
+
 @pytest.mark.parametrize("fault", ["stop", "unplug"])
 @simulated
 async def test_a_subscriber_does_not_decide_the_status_of_a_retained_value(world, tmp_path, fault):
