@@ -484,10 +484,10 @@ class PgmReceiver:
     def close(self) -> None:
         """Tell sources not to wait for our reports; the owner must still send `datagrams_to_send` once."""
         self._process_changes()
+        # A source whose stream has ended may not know yet that this receiver has got all of it.
         for source in self._sources.all():
-            if source.departure is None:
-                source.leave()
-                self._outbox += source.drain_outbox()
+            source.leave()
+            self._outbox += source.drain_outbox()
 
     def statistics(self) -> ReceiverStatistics:
         """Return a snapshot of the counters."""

@@ -52,6 +52,20 @@ def test_a_receiver_that_was_busy_gets_the_end_and_the_others_get_it_once() -> N
         assert isinstance(host.events[-1], SourceLeft)
 
 
+def test_closing_does_not_wait_for_a_receiver_that_catches_up_and_exits_at_once() -> None:
+    feed = Feed()
+    feed.slow.is_stalled = True
+    feed.send(50)
+    feed.sender.close(feed.net.now)
+    feed.net.run(0.5)
+    feed.slow.wake(feed.net.now)
+    feed.net.run(1.0, lambda: feed.slow.delivered == 50)
+    feed.slow.receiver.close()
+    feed.net.pump()
+    feed.net.receivers.remove(feed.slow)
+    assert feed.close() < 1.5
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_closing_takes_a_second_if_all_have_kept_up_despite_loss(seed: int) -> None:
     feed = Feed(loss=0.1, seed=seed)
