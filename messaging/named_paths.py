@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 
 from covey.system.interfaces import route_source
@@ -42,6 +42,7 @@ class _Path:
         nodes: the peer's node; if the peer has not named it, all nodes at its address.
         is_skipped: whether it gets no messages that another peer could take.
         silent_since: since when it has been silent at a former address while its node is alive.
+        on_recovery: called when it is no longer skipped.
     """
 
     def __init__(self, link: TrackedLink, mesh: MeshView, nodes: Sequence[bytes], host: str) -> None:
@@ -52,6 +53,7 @@ class _Path:
         self.is_dead = False
         self.is_skipped = False
         self.silent_since = inf
+        self.on_recovery: Callable[[], None] = lambda: None
         self._host = host
         self._destination = host if "%" in host else link.remote_host  # Only `host` has the zone.
         self._source = route_source(self._destination)
@@ -98,6 +100,10 @@ class NamedPaths:
     def is_skipped(self, pipe: Pipe) -> bool:
         """Return whether a pipe's peer is dead, or its connection is broken."""
         return pipe in self._paths and self._paths[pipe].is_skipped
+
+    def call_on_recovery(self, pipe: Pipe, callback: Callable[[], None]) -> None:
+        """Call `callback` whenever a watched connection is no longer skipped."""
+        self._paths[pipe].on_recovery = callback
 
     # -- connections that begin and end
 
@@ -203,8 +209,11 @@ class NamedPaths:
         is_broken = has_moved and is_silent
         path.is_dead = state is NodeState.DEAD
         # After an outage, TCP may take as long again to resume.
-        is_recovering = path.is_skipped and is_silent
+        was_skipped = path.is_skipped
+        is_recovering = was_skipped and is_silent
         path.is_skipped = path.is_dead or is_broken or is_recovering
+        if was_skipped and not path.is_skipped:
+            path.on_recovery()
         if not pipe.connecting:
             return
 

@@ -321,6 +321,8 @@ class NamedDialer:
             self._connector.succeeded()
             self.has_succeeded = True
             self._peers.paths.watch(self.pipe, self.target.mesh, [self.target.node], self.host)
+            # A pipe without a target may be waiting for a peer that can take its messages.
+            self._peers.paths.call_on_recovery(self.pipe, self._peers.schedule_assignment)
             self._peers.succeeded(self.target)
 
     def lost(self, error: Exception) -> None:

@@ -316,6 +316,20 @@ async def test_an_outage_that_ends_at_the_same_address_loses_nothing(world, seco
     assert not sender.has_disconnected
 
 
+@simulated
+async def test_the_queue_of_a_peer_that_left_during_an_outage_goes_to_the_one_that_returns(world):
+    sender, absent, leaving = await farm(world, sender_binds=False)
+    absent.collect().host.unplug()
+    await sender.send(10)
+    await leaving.process.run(leaving.socket.close())
+    await asyncio.sleep(1)
+    waiting = await sender.send(5)
+    absent.host.plug()
+    await asyncio.sleep(30)
+    late = await sender.send(2)
+    assert set(waiting + late) <= set(absent.numbers)
+
+
 @either_end_binds
 @simulated
 async def test_a_publisher_keeps_sending_to_a_peer_that_seems_dead(world, sender_binds):
