@@ -29,6 +29,9 @@ from .pipe import Limits, Pipe
 _CHECK_INTERVAL = 0.5
 _BROKEN_AFTER = 2.0
 """Seconds for which a connection at a former address must stay silent. Three probes fit into that time."""
+_FAILOVER_AFTER = 7.0
+"""The same for a change to another network. It lets TCP resume after an outage of up to 6 s, which loses nothing."""
+_MAX_RETRANSMISSION_DELAY = 120.0
 _UNLIMITED = Limits(sys.maxsize, sys.maxsize)
 _MOVED = "an address has changed, and the former path is silent"
 _REPLACED = "the peer has reconnected on another path"
@@ -41,7 +44,8 @@ class _Path:
     Attributes:
         nodes: the peer's node; if the peer has not named it, all nodes at its address.
         is_skipped: whether it gets no messages that another peer could take.
-        silent_since: since when it has been silent at a former address while its node is alive.
+        silent_since: when its current silence was first noticed.
+        broken_since: when that silence was first noticed at a former address.
         on_recovery: called when it is no longer skipped.
     """
 
@@ -53,6 +57,7 @@ class _Path:
         self.is_dead = False
         self.is_skipped = False
         self.silent_since = inf
+        self.broken_since = inf
         self.on_recovery: Callable[[], None] = lambda: None
         self._host = host
         self._destination = host if "%" in host else link.remote_host  # Only `host` has the zone.
@@ -66,9 +71,25 @@ class _Path:
 
     def has_moved(self) -> bool:
         """Return whether a new connection would have another address at either end."""
+        return self._has_peer_moved() or self._has_other_source(self._destination)
+
+    def grace_period(self) -> float:
+        """Return the seconds after `broken_since` in which the connection may still resume."""
+        is_failover = self._has_peer_moved() and self._has_other_source(self.mesh.host_of(self.nodes[0]))
+        if not is_failover:
+            return _BROKEN_AFTER
+        # Both networks may be back. TCP doubles its delays, so it may take as long again to find that out.
+        awaits_retransmission = self.link.unacknowledged and route_source(self._destination) == self._source
+        outage = self.broken_since - self.silent_since if awaits_retransmission else 0.0
+        return max(_FAILOVER_AFTER, min(outage, _MAX_RETRANSMISSION_DELAY) + _BROKEN_AFTER)
+
+    def _has_peer_moved(self) -> bool:
         hosts = {self.mesh.host_of(node) for node in self.nodes}
-        has_peer_moved = hosts.isdisjoint((self._host, self.ends[1]))
-        return has_peer_moved or route_source(self._destination) != self._source
+        return hosts.isdisjoint((self._host, self.ends[1]))
+
+    def _has_other_source(self, destination: str) -> bool:
+        """Return whether we would connect from another address. Having no route at all is an outage, not a move."""
+        return route_source(destination) not in (self._source, None)
 
 
 class NamedPaths:
@@ -224,8 +245,20 @@ class NamedPaths:
         elif has_moved:
             link.probe(is_wanted=True)
         now = asyncio.get_running_loop().time()
-        path.silent_since = min(path.silent_since, now) if is_broken else inf
-        if now >= path.silent_since + _BROKEN_AFTER:
+        # A program that computes between its messages may look only just after sending, and never see the answers.
+        was_answered = not is_silent or link.unanswered_for < now - path.silent_since
+        if was_answered:
+            path.silent_since = inf
+        if is_silent:
+            path.silent_since = min(path.silent_since, now)
+        # Suspicion does not restart the wait, because a busy node is suspected again and again.
+        is_in_place = is_alive and not has_moved
+        if was_answered or is_in_place or path.is_dead:
+            path.broken_since = inf
+        if not is_broken:
+            return
+        path.broken_since = min(path.broken_since, now)
+        if now >= path.broken_since + path.grace_period():
             self._abort(pipe, _MOVED)
 
     def _update_rotation(self) -> None:

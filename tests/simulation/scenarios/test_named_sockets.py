@@ -86,6 +86,12 @@ def hosts_on(world, *links):
     return [world.host(name, *links) for name in ("sender", "receiver")]
 
 
+def network_in_use(sender, receiver):
+    """Return the index of the interfaces that carry the connection."""
+    (connection,) = sender.process.call(sender.socket.statistics).connections
+    return [one.address for one in receiver.host.interfaces].index(connection.peer_address.partition(":")[0])
+
+
 def power_off(end):
     end.host.interface.loss = 1.0
     end.host.crash()
@@ -155,10 +161,31 @@ async def test_a_connection_leaves_a_network_that_fails(world, unplugged, sender
     sender, receiver = await pair(hosts, sender_binds)
     receiver.collect()
     await sender.send(1)
-    (connection,) = sender.process.call(sender.socket.statistics).connections
-    in_use = [one.address for one in hosts[1].interfaces].index(connection.peer_address.partition(":")[0])
-    hosts[unplugged].interfaces[in_use].unplug()
+    hosts[unplugged].interfaces[network_in_use(sender, receiver)].unplug()
     await assert_resumes(sender, receiver)
+
+
+@either_end_binds
+@pytest.mark.parametrize(("seconds", "do_both_fail"), [(5, False), (15, True), (60, True)])
+@simulated
+async def test_an_outage_with_two_networks_loses_nothing(world, seconds, do_both_fail, sender_binds):
+    hosts = hosts_on(world, world.link(), world.link())
+    sender, receiver = await pair(hosts, sender_binds)
+    receiver.collect()
+    index = network_in_use(sender, receiver)
+    in_use = hosts[1].interfaces[index]
+    other = hosts[1].interfaces[1 - index]
+    in_use.unplug()
+    if do_both_fail:
+        other.unplug()
+    await sender.send(seconds - 1)
+    if do_both_fail:
+        other.plug()
+    await sender.send(1)
+    in_use.plug()
+    await asyncio.sleep(seconds + 10)
+    assert receiver.numbers == sender.numbers
+    assert not sender.has_disconnected
 
 
 @either_end_binds
@@ -189,6 +216,37 @@ async def test_a_working_connection_stays_when_the_nodes_find_a_better_path(worl
     assert hosts[1].interfaces[1].address in sender.process.node.peers()[0].endpoint
     await assert_resumes(sender, receiver.collect())
     assert not sender.has_disconnected
+
+
+@simulated
+async def test_a_working_connection_at_a_former_address_stays_while_its_sender_computes(world):
+    air, cable = world.link(latency=0.02), world.link()
+    hosts = [world.host(name, air, wifi=True) for name in ("sender", "receiver")]
+    sender, receiver = await pair(hosts, sender_binds=False)
+    receiver.collect()
+    for host in hosts:
+        host.add_interface(cable)
+    await asyncio.sleep(60)
+    for _ in range(20):
+        sender.process.block(1.5)
+        await sender.process.run(sender.socket.send(b"1"))
+        await asyncio.sleep(0.001)
+    assert not sender.has_disconnected
+
+
+@either_end_binds
+@simulated
+async def test_a_connection_follows_a_move_of_a_peer_that_computes(world, sender_binds):
+    hosts = hosts_on(world, world.link())
+    sender, receiver = await pair(hosts, sender_binds)
+    receiver.collect()
+    bound = sender if sender_binds else receiver
+    bound.host.interface.change_address()
+    for _ in range(10):
+        await sender.send(0.1)
+        bound.process.block(3)
+        await asyncio.sleep(3)
+    assert receiver.numbers
 
 
 @simulated
