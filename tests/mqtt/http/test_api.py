@@ -645,6 +645,9 @@ async def test_likely_mistakes_keep_their_status_and_are_explained_once(http, ca
             ("PUT", "n/1?keep=1&_=123", 200),
             ("DELETE", "n/", 204),
             ("DELETE", "n/*", 204),
+            ("DELETE", "n/+", 204),
+            ("DELETE", "n/%23", 204),
+            ("DELETE", "n/c++", 204),
             ("GET", "n/1?exact=1", 200),
         ]:
             async with session.request(method, f"/topics/{path}", data="1") as answer:
@@ -653,7 +656,7 @@ async def test_likely_mistakes_keep_their_status_and_are_explained_once(http, ca
             assert answer.status == 404
             assert "did you mean tele/*/LWT?" in await answer.text()
     assert caplog.text.count("unknown option") == caplog.text.count("option 'retain'") == 1
-    assert caplog.text.count("not a pattern") == 2
+    assert caplog.text.count("not a pattern") == 4
 
 
 @pytest.mark.integration

@@ -273,7 +273,7 @@ class WebApi:
     async def _forget(self, request: web.Request, guest: Guest) -> web.StreamResponse:
         topic = request.match_info["topic"]
         self._broker.forget(guest, topic)
-        if "*" in topic or topic.endswith("/"):
+        if "*" in without_mqtt(topic) or topic.endswith("/"):
             self._warn(
                 f"an HTTP DELETE request takes a single topic, not a pattern, so the values that match {topic[:80]!r} "
                 "stay; list them with GET, and delete each"
