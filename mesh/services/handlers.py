@@ -96,7 +96,8 @@ def _is_nominal(kind: Any) -> bool:
     is_structural = getattr(kind, "_is_protocol", False) or hasattr(kind, "__required_keys__")
     # A class such as pydantic's `AwareDatetime` only stands for a constraint on another type.
     is_constraint = hasattr(kind, "__get_pydantic_core_schema__") and not is_record(kind)
-    return kind is not Any and isinstance(kind, type) and not (is_structural or is_constraint)
+    is_class = kind is not Any and isinstance(kind, type)
+    return is_class and not is_structural and not is_constraint
 
 
 def _parameter_type(handler: Handler) -> Any:
