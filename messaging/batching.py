@@ -36,8 +36,8 @@ class Flushable(Protocol):
         ...
 
 
-_tasks_to_cancel: Final[set[asyncio.Task[Any]]] = set()
-"""The tasks whose cancellation is postponed. They get no further help, which could postpone it forever."""
+_tasks_to_cancel: Final[dict[asyncio.Task[Any], int]] = {}
+"""The tasks whose cancellation is postponed, each with its count of `cancelling` before that cancellation."""
 
 
 class _YieldingSend:
@@ -47,14 +47,16 @@ class _YieldingSend:
 
     def __init__(self, queue: Callable[[], bool]) -> None:
         self._queue = queue
-        self._task = asyncio.current_task()
-        self._cancel_requests = 0 if self._task is None else self._task.cancelling()
+        task = asyncio.current_task()
+        self._task = task
+        # A postponed cancellation counts as a new one, or each send could postpone it again.
+        self._cancel_requests = 0 if task is None else _tasks_to_cancel.get(task, task.cancelling())
         self.is_queued = False
 
     def queue(self) -> None:
         """Queue the message on behalf of its task, unless that is being cancelled."""
         task = self._task
-        if task is None or task.cancelling() > self._cancel_requests or task in _tasks_to_cancel:
+        if task is None or task.cancelling() > self._cancel_requests:
             return
         with suppress(Exception):  # The task tries again, and then gets the error itself.
             self.is_queued = self._queue()
@@ -63,16 +65,16 @@ class _YieldingSend:
         """Move a cancellation to the task's next wait, because a cancelled send must not have sent anything."""
         task = self._task
         assert task is not None
+        # The request may precede the send, as when Ctrl-C arrives while the task computes.
+        earlier_requests = min(self._cancel_requests, task.cancelling() - 1)
 
         def cancel() -> None:
-            _tasks_to_cancel.discard(task)
-            if (
-                task.cancelling() > self._cancel_requests
-            ):  # A timeout withdraws its request when its block ends.
+            del _tasks_to_cancel[task]
+            if task.cancelling() > earlier_requests:  # A timeout withdraws its request when its block ends.
                 task.uncancel()
                 task.cancel(*cancellation.args[:1])
 
-        _tasks_to_cancel.add(task)
+        _tasks_to_cancel[task] = earlier_requests
         task.get_loop().call_soon(cancel)
 
 

@@ -362,3 +362,31 @@ async def test_tasks_that_send_in_turn_can_be_cancelled_and_know_what_they_have_
     while (body := await receiver.recv()) != b"end":
         received.append(body)
     assert sorted(received) == sorted([*sent, *[b"other"] * 4])
+
+
+@pytest.mark.parametrize("is_computing", [False, True])
+async def test_a_task_that_keeps_sending_next_to_others_is_cancelled(stack, clock, is_computing):
+    _, send, send_nowait, _ = await connected_pair(stack, "push")
+    loop = asyncio.get_running_loop()
+
+    def send_and_cancel():
+        send_nowait(b"other")
+        if not (is_computing or task.cancelling()):
+            task.cancel()
+
+    async def stream():
+        for _ in range(2):
+            clock.compute()
+            send_nowait(b"before")
+        if is_computing:
+            task.cancel()  # The handler of Ctrl-C does this in the middle of the task's step.
+        for _ in range(20):
+            loop.call_soon(send_and_cancel)
+            await send(b"own")
+            for _ in range(2):
+                clock.compute()
+                send_nowait(b"before")
+
+    task = asyncio.create_task(stream())
+    await asyncio.wait([task])
+    assert task.cancelled()
