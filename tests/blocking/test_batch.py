@@ -265,3 +265,15 @@ def test_the_end_of_an_unusually_short_burst_arrives_without_a_further_call(publ
             sender.send(b"")
         with ThreadPoolExecutor(1) as other:
             other.submit(lambda length=length: [receiver.recv(timeout=60) for _ in range(length)]).result()
+
+
+def test_messages_that_join_no_batch_share_the_timer_of_their_burst(cycles):
+    with covey.Router() as router, router._fast.loop.lock:
+        batch = router._fast.batch
+        batch.min_burst_length = 0
+        timers = []
+        for _ in range(10):
+            router.send_multipart([b"gone", b""])
+            timers.append(batch._timer)
+    assert timers[-1] is not None
+    assert timers[-1] is timers[-2]

@@ -239,7 +239,8 @@ class Burst(list[Any]):
         self.limit += 1  # `open` has left room for one.
         has_joined = self.add(frames)
         self.write()
-        if not self:
+        # A burst of messages that cannot join keeps its timer, or each of them would start another.
+        if has_joined and not self:
             self._stop_timer()
         return has_joined
 
