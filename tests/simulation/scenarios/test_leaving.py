@@ -255,7 +255,8 @@ async def test_a_sealed_group_that_fails_to_open_leaves_only_what_it_joined(worl
     async def visit():
         async with covey.Node(secret=secret) as node, node.sealed_group("g") as group:
             await group.wait_members()
-            with pytest.raises(TimeoutError):
+            # Without the resident's keys, the second group is still opening when the time is up.
+            with world.cut(visitor, [resident.host]), pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.1), node.sealed_group("g"):
                     pass
             assert node.groups == {"sealed/g"}
@@ -264,7 +265,8 @@ async def test_a_sealed_group_that_fails_to_open_leaves_only_what_it_joined(worl
                     pass
             assert caught.value.__context__ is None
 
-    await world.host("visitor", link).start(visit()).task
+    visitor = world.host("visitor", link)
+    await visitor.start(visit()).task
 
 
 @simulated
