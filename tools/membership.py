@@ -45,9 +45,19 @@ class OtherAuthority(click.UsageError):
 def member_keys(
     folder: str, name: str, passphrases: Passphrases, *, new: bool, locked: bool, keyring: bool
 ) -> CurveKeys:
-    """Return the keys of this machine in `folder`, creating them if they are missing or `new` is set."""
+    """Return the keys of this machine in `folder`, creating them if they are missing or `new` is set.
+
+    Unless `locked` or `keyring` is set, new keys get the protection of those that they replace.
+    """
     path = os.path.join(folder, KEY_FILE)
-    creates_keys = new or not os.path.lexists(path + "_secret")
+    stored = describe(path).protection if os.path.lexists(path + "_secret") else None
+    if new and not (locked or keyring):
+        locked = stored is Protection.PASSPHRASE
+        keyring = stored is Protection.KEY_STORE
+    creates_keys = new or stored is None
+    # The passphrase in the environment may be meant for an authority, so it says nothing about existing keys.
+    if creates_keys and passphrases.is_given and not keyring:
+        locked = True
     passphrase = passphrases(path, is_new=True) if locked and creates_keys else None
     try:
         make_folders(folder)
@@ -59,6 +69,11 @@ def member_keys(
             if keyring and previous.protection is not Protection.KEY_STORE:
                 raise click.UsageError(
                     f"the secret of {path} is not in the key store; to store one there, create new keys: --new-keys"
+                )
+            if locked and previous.protection is not Protection.PASSPHRASE:
+                raise click.UsageError(
+                    f"{path} already exists without a passphrase; to get locked keys, replace it: "
+                    "covey join request --new-keys --passphrase"
                 )
             return CurveKeys.load(path, passphrases)
         keys = CurveKeys.generate()

@@ -149,7 +149,9 @@ def _folder_options(command: Any) -> Any:
 @_folder_options
 @store_options
 @click.option("--name", help="Name of this machine in the request. Default: its host name.")
-@click.option("--new-keys", is_flag=True, help="Replace existing keys; the old ones are deleted.")
+@click.option(
+    "--new-keys", is_flag=True, help="Delete the existing keys, and create new ones with the same protection."
+)
 @click.option("--passphrase", "locked", is_flag=True, help="Lock the new keys with a passphrase.")
 @click.option("--keyring", is_flag=True, help="Keep the secret of the new keys in the system's key store.")
 @passphrase_options
@@ -176,7 +178,7 @@ def request(
     machine_name = name or socket.gethostname()
     if keyring and (locked or passphrases.is_typed):
         raise click.UsageError("give either --keyring or --passphrase")
-    locked = locked or (passphrases.is_given and not keyring)
+    locked = locked or passphrases.is_typed
     directory = folder or make_folder(mesh, store)
     keys = member_keys(directory, machine_name, passphrases, new=new_keys, locked=locked, keyring=keyring)
     join_request = JoinRequest.make(machine_name, keys)

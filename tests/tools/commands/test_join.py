@@ -363,6 +363,22 @@ def test_locked_keys_prompt_for_their_passphrase(covey: Covey, lab: Path) -> Non
     assert "does not open m/key_secret" in wrong.errors
 
 
+@pytest.mark.integration
+def test_keys_are_never_left_unlocked_silently(covey: Covey, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("passphrase").write_text("correct horse")
+    Path("passphrase").chmod(0o600)
+    request = ("join", "request", "--dir", "m")
+    covey(*request)
+    for options in (["--passphrase"], ["--passphrase-file", "passphrase"]):
+        assert "--new-keys --passphrase" in covey(*request, *options, status=2).errors
+    with monkeypatch.context() as patched:
+        patched.setenv("COVEY_PASSPHRASE_FILE", "passphrase")
+        covey(*request)
+    covey(*request, "--new-keys", "--passphrase-file", "passphrase")
+    assert "New passphrase" in covey(*request, "--new-keys", status=2).errors
+    assert covey("keys", "show", "m/key", "--json").fields["protection"] == "passphrase"
+
+
 def test_a_members_secret_can_be_kept_in_the_os_key_store(
     covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -378,7 +394,7 @@ def test_a_members_secret_can_be_kept_in_the_os_key_store(
     (secret,) = store.values()
     assert secret == Authority("m").keys.secret
     assert secret not in Path("m/key_secret").read_text()
-    covey("join", "request", "--dir", "m", "--new-keys", "--keyring")
+    covey("join", "request", "--dir", "m", "--new-keys")
     assert list(store.values()) not in ([], [secret])
     assert len(store) == 1
 
