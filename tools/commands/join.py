@@ -87,17 +87,22 @@ def command() -> None:
 )
 @store_options
 @interface_option
+@passphrase_options
 @json_option
 def by_code(
     words: tuple[str, ...],
     name: str | None,
     interfaces: tuple[str, ...],
     store: Store,
+    passphrases: Passphrases,
     *,
     replace: bool,
     as_json: bool,
 ) -> int:
-    """Join with the code that `covey invite` printed."""
+    """Join with the code that `covey invite` printed.
+
+    A passphrase applies to this machine's keys in a mesh with an authority. A mesh's secret cannot be locked.
+    """
     from covey.tools.pairing.exchange import receive_membership
     from covey.tools.pairing.joining import connected
     from covey.tools.signals import run_interruptible
@@ -114,7 +119,9 @@ def by_code(
     async def join() -> int:
         async with connected(code, interfaces, seed) as channel:
             own_name = name or socket.gethostname()
-            member = await receive_membership(channel, own_name, seed=seed, replace=replace, store=store)
+            member = await receive_membership(
+                channel, own_name, seed=seed, replace=replace, store=store, passphrases=passphrases
+            )
             joined.append(member)
         return 0
 

@@ -27,7 +27,7 @@ from covey.security.member_files import (
     user_store,
 )
 from covey.security.secret import Secret
-from covey.security.trust.authority import MEMBERSHIP_FILE, REQUEST_FILE, REVOCATIONS_FILE
+from covey.security.trust.authority import KEY_FILE, MEMBERSHIP_FILE, REQUEST_FILE, REVOCATIONS_FILE
 from covey.security.trust.membership import MEMBERSHIP_TITLE, REQUEST_TITLE, JoinRequest, Membership
 from covey.system.files import locked
 from covey.system.shell import shell_command
@@ -123,7 +123,13 @@ async def send_membership(
 
 
 async def receive_membership(
-    channel: PairingChannel, name: str, *, seed: str = "", replace: bool = False, store: Store | None = None
+    channel: PairingChannel,
+    name: str,
+    *,
+    seed: str = "",
+    replace: bool = False,
+    store: Store | None = None,
+    passphrases: Passphrases | None = None,
 ) -> NewMember:
     """Receive and store a membership.
 
@@ -132,6 +138,7 @@ async def receive_membership(
         seed: the seed through which `channel` was connected; it is stored with those of the offer.
         replace: whether to replace the membership of a different mesh with the same name.
         store: where to put it; by default among this user's.
+        passphrases: the source of the passphrase for this machine's keys; by default a prompt.
 
     Raises:
         WrongCode: the other machine has a different code.
@@ -161,7 +168,7 @@ async def receive_membership(
             if not replace and "secret" in await asyncio.to_thread(modes_in, store.folder(offer.mesh)):
                 raise AlreadyMember(offer.mesh, store)
             folder = await asyncio.to_thread(make_folder, offer.mesh, store)
-            request = await asyncio.to_thread(_request, folder, name)
+            request = await asyncio.to_thread(_request, folder, name, passphrases or Passphrases())
             await channel.send(request)
             text = (await channel.receive()).decode(errors="replace")
             joined = await asyncio.to_thread(_store_membership, offer, text, store, replace=replace)
@@ -216,9 +223,13 @@ def _merged_with_stored(offered: Secret, path: str) -> Secret | None:
     return stored
 
 
-def _request(folder: str, name: str) -> bytes:
+def _request(folder: str, name: str, passphrases: Passphrases) -> bytes:
     """Return a join request for the keys in a folder, which are created if necessary."""
-    keys = member_keys(folder, name, Passphrases(), new=False, locked=False, keyring=False)
+    if not (passphrases.is_typed or os.path.lexists(os.path.join(folder, KEY_FILE))):
+        passphrases = (
+            Passphrases()
+        )  # The environment's passphrase may be an authority's, so it locks no new keys.
+    keys = member_keys(folder, name, passphrases, new=False, locked=passphrases.is_typed, keyring=False)
     request = JoinRequest.make(name, keys).encode()
     write_document(REQUEST_TITLE, request, os.path.join(folder, REQUEST_FILE))
     return request

@@ -100,13 +100,28 @@ async def test_the_owner_learns_who_has_the_secret_without_a_confirmation(pair, 
 async def test_the_certified_name_and_its_namesakes_are_reported(pair, tmp_path, monkeypatch, capsys):
     approval = await asyncio.to_thread(authority, tmp_path / "authority")
     request = exchange._request
-    monkeypatch.setattr(exchange, "_request", lambda folder, name: request(folder, "boss"))
+    monkeypatch.setattr(exchange, "_request", lambda folder, name, *rest: request(folder, "boss", *rest))
     for machine in ("first", "second"):
         monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / machine))
         assert (await pair(SecretOffer("lab"), joiner(), approval))[0] == 0
         output = capsys.readouterr()
         assert "boss is a member of the mesh 'lab'" in output.out
     assert "there is another boss" in output.err
+
+
+@pytest.mark.integration
+async def test_a_machine_with_locked_keys_joins_without_a_prompt(pair, tmp_path):
+    approval = await asyncio.to_thread(authority, tmp_path / "authority")
+    file = tmp_path / "passphrase"
+    file.write_text("correct horse")
+    file.chmod(0o600)
+    # The first round creates and locks the keys, and the second opens them as COVEY_PASSPHRASE_FILE does.
+    for is_typed in (True, False):
+        passphrases = Passphrases(str(file), is_typed=is_typed)
+        status, joined = await pair(SecretOffer("lab"), joiner(passphrases=passphrases), approval)
+        assert status == 0
+    with pytest.raises(CoveyError, match="protected by a passphrase"):
+        await asyncio.to_thread(Authority, os.path.dirname(joined.path))
 
 
 @pytest.mark.parametrize(
