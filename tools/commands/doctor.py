@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
+from msgspec.structs import replace
 
 from covey.tools.catalog.domain import DNS_PORT, domain_of
 from covey.tools.durations import TimeRange
@@ -71,6 +73,10 @@ def command(
 
     if logging.getLogger().level == logging.WARNING:
         logging.getLogger("covey").setLevel(logging.ERROR)  # The findings repeat these warnings.
+    if options.trust.passphrase is not None:
+        # The keys are loaded twice, but a pipe can be read only once.
+        trust = replace(options.trust, passphrase=functools.cache(options.trust.passphrase))
+        options = replace(options, trust=trust)
     ours = own_mesh(options)
     if answers:
         return run_daemon(lambda: _answer(options, ours))
@@ -101,8 +107,6 @@ def command(
 
 async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: float) -> list[Finding]:
     """Run all checks that the options select."""
-    from msgspec.structs import replace
-
     from covey.discovery.seeds import SEED_PORT
     from covey.tools.doctor.diagnose_host import diagnose_host
     from covey.tools.doctor.facts import PortNeeds, Verdict, portable, worst

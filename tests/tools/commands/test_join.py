@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import os
@@ -9,12 +10,15 @@ import shutil
 import stat
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from covey.mesh.environment import MeshOptions
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.curve.keys import load_public_key
 from covey.security.trust.authority import Authority
@@ -377,6 +381,29 @@ def test_keys_are_never_left_unlocked_silently(covey: Covey, monkeypatch: pytest
     covey(*request, "--new-keys", "--passphrase-file", "passphrase")
     assert "New passphrase" in covey(*request, "--new-keys", status=2).errors
     assert covey("keys", "show", "m/key", "--json").fields["protection"] == "passphrase"
+
+
+@pytest.mark.integration
+def test_the_doctor_reads_a_piped_passphrase_once(
+    covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def piped() -> tuple[str, str]:
+        reader, writer = os.pipe()
+        os.write(writer, b"correct horse\n")
+        os.close(writer)
+        cleanup.callback(os.close, reader)
+        return "--passphrase-fd", str(reader)
+
+    async def examine(options: MeshOptions, *_: object) -> list[object]:
+        await asyncio.to_thread(options.node_arguments)
+        return []
+
+    monkeypatch.setattr("covey.tools.commands.doctor._examine", examine)
+    monkeypatch.setattr("covey.tools.doctor.resolver.check_resolver", AsyncMock(return_value=[]))
+    with ExitStack() as cleanup:
+        covey("join", "request", "--dir", "m", *piped())
+        covey("join", "approve", "m/request", "--yes")
+        assert "no problem was found" in covey("doctor", "--authority", "m", *piped()).output
 
 
 def test_a_members_secret_can_be_kept_in_the_os_key_store(
