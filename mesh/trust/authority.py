@@ -89,6 +89,8 @@ class AuthorityTrust(KeyTrust):
         """Signatures of every list that has been in effect since startup."""
         self._own_permissions = -1, _NO_PERMISSIONS
         """The generation of this node's permissions, and the permissions."""
+        self._listed_guests: frozenset[bytes] = frozenset()
+        """The keys in the guests' files, including those whose certificates are not valid."""
         self._load_guests(documents.guests, NO_LISTENER)
 
     def check(self) -> None:
@@ -159,6 +161,9 @@ class AuthorityTrust(KeyTrust):
             known = self._registry.last_known(public_key)
             return Rejection(Refusal.REVOKED, known.name if known is not None else "")
         return found
+
+    def awaits_renewal(self, public_key: bytes) -> bool:
+        return public_key in self._listed_guests and not self._registry.revocations.revokes_key(public_key)
 
     def _verify_certificate(self, data: bytes, public_key: bytes, now: float) -> Certificate | Rejection:
         """Check a certificate; if it replaces another one, apply its permissions."""
@@ -375,6 +380,7 @@ class AuthorityTrust(KeyTrust):
                 self._warn_once(data, "%s contains %s, which is ignored", name, found.refusal.value)
         removed = self.guests - keys
         self.guests = frozenset(keys)
+        self._listed_guests = frozenset(map(_key_in, guests.values()))
         self.generation += 1
         for key in removed:
             self._registry.forget(key)

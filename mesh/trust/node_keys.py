@@ -140,6 +140,10 @@ class KeyTrust(Trust):
             noise, GuestServer(self.keys, authenticator), offers_second=lambda: bool(self.guests)
         )
 
+    def awaits_renewal(self, public_key: bytes) -> bool:
+        """Whether a refused key belongs to a guest that a new certificate would admit again."""
+        return False
+
     def client_security(self, server_key: bytes) -> Security:
         return KeyNoiseClient(
             self.keys, server_key, self.psk_of(server_key), self.verdict, self.handshake_metadata
@@ -151,6 +155,9 @@ class KeyTrust(Trust):
         """Decide whether to accept a connection whose key has been authenticated."""
         (key,) = request.credentials
         if reason := self.verdict(key, request.metadata):
+            if request.mechanism == GuestServer.mechanism and self.awaits_renewal(key):
+                # After any other status, libzmq never reconnects, so a renewal would not let the guest back in.
+                return AuthenticationReply(300, "a guest whose certificate needs to be renewed")
             return AuthenticationReply(400, reason)
         if request.mechanism == GuestServer.mechanism and key not in self.guests:
             return AuthenticationReply(400, "a member that uses CURVE instead of NOISE")

@@ -21,6 +21,7 @@ import pytest
 from covey.mesh.environment import MeshOptions
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.curve.keys import load_public_key
+from covey.security.mechanism import AuthenticationRequest
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
@@ -520,6 +521,20 @@ def test_a_membership_for_previous_keys_gets_advice(covey: Covey, lab: Path) -> 
     covey("join", "request", "--dir", "m", "--new-keys")
     refused = covey("agent", "--authority", "m", status=2).errors
     assert "have m/request approved, then: covey join accept" in refused
+
+
+def test_only_an_expired_guest_is_refused_in_a_way_that_lets_libzmq_retry(covey: Covey, lab: Path) -> None:
+    def status(name: str) -> int:
+        trust = AuthorityTrust(Authority("m"), "lab", lambda: time.time() + 2 * 86_400)
+        return trust(AuthenticationRequest("CURVE", (load_public_key(name),), {})).status
+
+    join(covey, "m")
+    covey("keys", "new", "stranger")
+    covey("keys", "new", "reader")
+    covey("authority", "admit", "reader", "--name", "reader", "--valid", "1d", "-o", "m/reader.guest")
+    assert (status("reader"), status("stranger")) == (300, 400)
+    covey("authority", "revoke", "reader", "--through", "m")
+    assert status("reader") == 400
 
 
 def test_several_authorities_are_told_apart(covey: Covey, lab: Path) -> None:
