@@ -386,7 +386,7 @@ def test_keys_are_never_left_unlocked_silently(covey: Covey, monkeypatch: pytest
 
 @pytest.mark.integration
 def test_the_doctor_reads_a_piped_passphrase_once(
-    covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch
+    covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def piped() -> tuple[str, str]:
         reader, writer = os.pipe()
@@ -399,6 +399,7 @@ def test_the_doctor_reads_a_piped_passphrase_once(
         await asyncio.to_thread(options.node_arguments)
         return []
 
+    caplog.set_level("WARNING", "covey")  # This restores the level, which the doctor raises.
     monkeypatch.setattr("covey.tools.commands.doctor._examine", examine)
     monkeypatch.setattr("covey.tools.doctor.resolver.check_resolver", AsyncMock(return_value=[]))
     with ExitStack() as cleanup:
@@ -529,10 +530,10 @@ def test_only_an_expired_guest_is_refused_in_a_way_that_lets_libzmq_retry(covey:
         return trust(AuthenticationRequest("CURVE", (load_public_key(name),), {})).status
 
     join(covey, "m")
-    covey("keys", "new", "stranger")
+    covey("keys", "new", "unknown")
     covey("keys", "new", "reader")
     covey("authority", "admit", "reader", "--name", "reader", "--valid", "1d", "-o", "m/reader.guest")
-    assert (status("reader"), status("stranger")) == (300, 400)
+    assert (status("reader"), status("unknown")) == (300, 400)
     covey("authority", "revoke", "reader", "--through", "m")
     assert status("reader") == 400
 
