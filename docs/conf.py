@@ -44,7 +44,7 @@ def add_contents(app, name, source):
     """Give the root page a table of contents for each section of the index."""
     if name != root_doc:
         return
-    index = Path(app.srcdir, "README.md").read_text(encoding="utf-8").partition("## Glossary")[0]
+    index = Path(app.srcdir, "README.md").read_text(encoding="utf-8")
     source[0] += "\n.. toctree::\n\n   README\n"
     for section in index.split("\n## ")[1:]:
         caption = section.partition("\n")[0]

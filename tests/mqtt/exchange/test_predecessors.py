@@ -12,7 +12,7 @@ from covey.mqtt.exchange.predecessors import Predecessor, Predecessors
 
 SECOND = 10**9
 PANEL, OTHER = UUID(int=1), UUID(int=2)
-RESTORED = {RESTORED: "0"}
+AS_RESTORED = {RESTORED: "0"}
 
 
 def value(publisher, seconds, data=b"open", marks=None):
@@ -39,10 +39,10 @@ def recorded(*values):
         (value(PANEL, 101), False),
         (value(PANEL, 100.05), False),
         (value(OTHER, 100), False),
-        (value(OTHER, 100, marks=RESTORED), True),
-        (value(OTHER, 3700, marks=RESTORED | origin_mark(100)), True),
-        (value(OTHER, 100, b"closed", RESTORED), False),
-        (value(OTHER, 99, marks=RESTORED), False),
+        (value(OTHER, 100, marks=AS_RESTORED), True),
+        (value(OTHER, 3700, marks=AS_RESTORED | origin_mark(100)), True),
+        (value(OTHER, 100, b"closed", AS_RESTORED), False),
+        (value(OTHER, 99, marks=AS_RESTORED), False),
         (last_words(PANEL), False),
     ],
 )
@@ -54,7 +54,7 @@ def test_a_value_is_recognized_by_its_publisher_or_as_a_copy(candidate, is_recog
 
 
 def test_an_original_is_recognized_by_its_restored_copy():
-    assert value(PANEL, 100) in recorded(value(OTHER, 100, marks=RESTORED))
+    assert value(PANEL, 100) in recorded(value(OTHER, 100, marks=AS_RESTORED))
 
 
 def test_a_pending_value_counts_only_after_a_later_change():
