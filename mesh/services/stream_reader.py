@@ -159,7 +159,12 @@ class AnswerStream(Generic[R]):
         inbox = self._inbox
         if not inbox.items:
             check_loop(self._loop)
-            await inbox.wait()
+            try:
+                await inbox.wait()
+            except asyncio.CancelledError:
+                # A cancelled task keeps its traceback, and with it this frame. That must not keep the handler running.
+                del self
+                raise
         try:
             return self._take()
         except Exception as error:  # The application's type may raise anything.

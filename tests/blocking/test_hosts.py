@@ -124,6 +124,41 @@ raise KeyboardInterrupt
     run(PATCH + program, status=-signal.SIGINT)
 
 
+TWO_NODES = """
+import gevent, gevent.event, logging, signal, sys, covey.blocking as covey
+logging.getLogger("covey").addHandler(logging.NullHandler())
+secret = covey.Secret.generate()
+a = covey.Node(secret=secret, interface="lo").open()
+b = covey.Node(secret=secret, interface="lo").open()
+"""
+
+
+@pytest.mark.needs("gevent")
+def test_under_gevent_a_killed_reader_cancels_the_handler_of_its_stream():
+    program = """
+import gc
+started, ended = gevent.event.Event(), gevent.event.Event()
+def drive(call):
+    try:
+        while True:
+            yield
+            gevent.sleep(0.05)
+    finally:
+        ended.set()
+def read():
+    for _ in b.stream("drive"):
+        started.set()
+with a.serve("drive", drive):
+    b.wait_for_service("drive", timeout=60)
+    gc.disable()
+    reader = gevent.spawn(read)
+    started.wait()
+    reader.kill()
+    print(ended.wait(20))
+"""
+    assert run(PATCH + TWO_NODES + program) == "True\n"
+
+
 def test_its_first_use_may_be_in_a_thread_that_outlives_the_main_thread():
     program = """
 import threading, covey.blocking as covey

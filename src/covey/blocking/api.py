@@ -693,7 +693,12 @@ def _next(self: Blocking, *, timeout: float | None = None) -> Any:
             return reader.finished.popleft()  # This saves a call for nearly every message of a stream.
         except IndexError:  # Another thread took it.
             pass
-    return reader.read(timeout)
+    try:
+        return reader.read(timeout)
+    except BaseException:
+        # The traceback of Ctrl-C or of gevent's timeout may be kept. It must not keep a stream or its handler running.
+        del self
+        raise
 
 
 def _next_many(self: Blocking, *, timeout: float | None = None) -> list[Any]:

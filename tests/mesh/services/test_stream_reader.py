@@ -84,6 +84,26 @@ async def test_leaving_a_stream_runs_the_finally_of_its_handler(enter, serve, wa
         assert threads[0] == threads[1]
 
 
+async def test_a_cancelled_reader_cancels_the_handler_although_its_task_is_kept(enter):
+    a, b = await enter("a"), await enter("b")
+    items = []
+
+    async def drive(_call):
+        yield "started"
+        await asyncio.Event().wait()
+
+    async def read():
+        async for item in a.stream("drive", timeout=None):
+            items.append(item)  # noqa: PERF401
+
+    async with b.serve("drive", drive) as serving:
+        reader = asyncio.create_task(read())
+        await until(lambda: items)
+        reader.cancel()
+        await until(lambda: not serving.tasks)
+        assert reader.cancelled()
+
+
 async def test_a_slow_reader_holds_the_handler_back_and_keeps_its_slot(enter, serve):
     a, b = await enter("a"), await enter("b")
     size, made = 200_000, []
