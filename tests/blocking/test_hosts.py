@@ -159,6 +159,49 @@ with a.serve("drive", drive):
     assert run(PATCH + TWO_NODES + program) == "True\n"
 
 
+@pytest.mark.needs("gevent")
+def test_under_gevent_a_signal_in_a_handler_reaches_the_program_but_the_handlers_own_exit_does_not():
+    program = """
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+signal.signal(signal.SIGINT, signal.default_int_handler)
+def handle(request):
+    signal.raise_signal(request.value) if request.value else sys.exit(2)
+def generate(call):
+    yield handle(call)
+def read(service, number):
+    try:
+        list(b.stream(service, number))
+    except covey.ServiceError:
+        pass
+with a.serve("call", handle), a.serve("stream", generate), a.subscribe("t", own=True).on_message(handle):
+    b.wait_for_service("stream", timeout=60)
+    read("call", 0)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        for action, name in ((read, "call"), (read, "stream"), (a.publish, "t")):
+            greenlet = gevent.spawn(action, name, number)
+            try:
+                gevent.sleep(10)
+            except (KeyboardInterrupt, SystemExit) as error:
+                print(repr(error))
+            greenlet.join()
+"""
+    assert run(PATCH + TWO_NODES + program).split() == ["SystemExit(143)"] * 3 + ["KeyboardInterrupt()"] * 3
+
+
+@pytest.mark.needs("gevent")
+def test_under_gevent_a_callback_goes_on_after_its_timeout():
+    program = """
+done = gevent.event.Event()
+def handle(message):
+    with gevent.Timeout(0.01):
+        done.set() if message.value == "last" else gevent.sleep(60)
+with a.subscribe("t", own=True).on_message(handle):
+    a.publish_many("t", ["slow", "last"])
+    print(done.wait(20))
+"""
+    assert run(PATCH + TWO_NODES + program) == "True\n"
+
+
 def test_its_first_use_may_be_in_a_thread_that_outlives_the_main_thread():
     program = """
 import threading, covey.blocking as covey

@@ -14,6 +14,7 @@ from covey import timers
 from covey.durations import check_duration
 from covey.logs import get_logger
 from covey.misuse import is_awaitable
+from covey.system import greenlets
 from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
@@ -124,16 +125,20 @@ class IteratorReader:
     def _dispatch(self, callback: Callable[[Any], object]) -> None:
         with suppress(StopIteration, SystemExit):
             while self._source._is_open:  # Closing drops the messages that were read ahead, too.
-                message = self.read(None)
                 try:
-                    if is_awaitable(result := callback(message)):
-                        self._program.wait_for(partial(self._program.application.run, result))
-                except Exception:
-                    _log.exception(
-                        "the callback for %r failed on a message of topic %r",
-                        self._source.pattern,
-                        message.topic,
-                    )
+                    self._deliver(self.read(None), callback)
+                except (KeyboardInterrupt, SystemExit) as error:
+                    if not greenlets.forward_interruption(error):
+                        raise
+
+    def _deliver(self, message: Any, callback: Callable[[Any], object]) -> None:
+        try:
+            if is_awaitable(result := callback(message)):
+                self._program.wait_for(partial(self._program.application.run, result))
+        except greenlets.ordinary_errors():
+            _log.exception(
+                "the callback for %r failed on a message of topic %r", self._source.pattern, message.topic
+            )
 
     def _drain(self) -> list[Any]:
         items: list[Any] = []

@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from importlib import import_module
-from types import TracebackType
+from traceback import walk_tb
+from types import FrameType, TracebackType
 from typing import Any, Self
 
 from covey.native import is_patched, native, start_thread
@@ -47,6 +48,37 @@ def start_worker(target: Callable[[], object], name: str) -> None:
         start_thread(target, name)
     else:
         hub.loop.run_callback_threadsafe(import_module("gevent").spawn, target)
+
+
+def ordinary_errors() -> tuple[type[BaseException], ...]:
+    """Return the exceptions that end only one call of the application's code. gevent's `Timeout` is no `Exception`."""
+    return (Exception, import_module("gevent").Timeout) if is_patched() else (Exception,)
+
+
+def forward_interruption(error: BaseException) -> bool:
+    """Raise an exception in the main greenlet if a signal has caused it in a worker; return whether it did.
+
+    Python runs a signal's handler in whichever greenlet is running. A worker's own `sys.exit` ends only its call, as it
+    does in a thread.
+    """
+    if not can_switch():
+        return False
+    is_exit_by_signal = isinstance(error, SystemExit) and _comes_from_signal_handler(error)
+    if not (is_exit_by_signal or isinstance(error, KeyboardInterrupt)):
+        return False
+    hub = main_hub()
+    hub.loop.run_callback(hub.handle_system_error, type(error), error)
+    return True
+
+
+def _comes_from_signal_handler(error: BaseException) -> bool:
+    """Recognize a signal's handler by its argument, which is the frame that it has interrupted."""
+    for frame, _ in walk_tb(error.__traceback__):
+        for value in frame.f_locals.values():
+            arguments = value if type(value) is tuple else (value,)
+            if FrameType in map(type, arguments):
+                return True
+    return False
 
 
 def worker_queue() -> Any:

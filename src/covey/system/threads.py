@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from covey.native import is_patched, native
 
-from .greenlets import start_worker, worker_queue
+from .greenlets import forward_interruption, start_worker, worker_queue
 from .loops import SharedLoop
 
 if TYPE_CHECKING:
@@ -83,6 +83,7 @@ class ThreadCache:
             try:
                 callback = partial(finish, function(), None)
             except BaseException as error:
+                forward_interruption(error)
                 callback = partial(finish, None, _for_future(error))
             with self._lock:
                 self._finished.append(callback)
@@ -168,6 +169,7 @@ def _complete(future: asyncio.Future[T], function: Callable[[], T]) -> None:
     try:
         resolve = partial(future.set_result, function())
     except BaseException as error:
+        forward_interruption(error)
         resolve = partial(future.set_exception, _for_future(error))
 
     def finish() -> None:
