@@ -79,6 +79,8 @@ class NodeEntries:
         """The address from which the node's packets came at the last update; empty if none did."""
         self._once_used: set[str] = set()
         """Addresses that have worked. If they stop answering, their ports are down, not hidden."""
+        self._listed_at: dict[tuple[str, str, int], str] = {}
+        """The address of each port that had one at the last update."""
 
     def read_details(self, text: str) -> None:
         """Set `details` from their encoded form."""
@@ -106,6 +108,7 @@ class NodeEntries:
         machine_id = self.details.id[:_MAX_MACHINE_ID] if self.details else ""
         instances = []
         used = set[str]()
+        listed_at = {}
         for offered, extra, hosts, choice in self._choose_all(peer, offers, networks):
             # The state is first what the node says about its port.
             state: State
@@ -118,9 +121,11 @@ class NodeEntries:
             reason = "" if offered.is_up else wire.printable_reason(extra.why)
 
             # Without a usable address, the port is hidden, unless one has worked before or could not be tested.
+            key = offered.name, offered.address, offered.port
             addresses = choice.addresses
             if not addresses:
                 addresses = tuple(host for host in hosts if host in self._once_used)[:1]
+                addresses = addresses or self._lost_address(key)
                 # Behind a firewall, only a port that is up can show that its address works.
                 can_be_probed = offered.is_up or self.route.port
                 is_conclusive = can_be_probed or choice.reason == BEHIND_NAT
@@ -131,6 +136,8 @@ class NodeEntries:
                     state = "down"
                     reason = choice.reason
             used.update(addresses)
+            if addresses and offered.port:
+                listed_at[key] = addresses[0]
 
             own_tags = list(filter(permissions.may_shout_to, offered.tags))
             all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else shared_tags
@@ -148,7 +155,19 @@ class NodeEntries:
             )
             instances.append(instance)
         self._once_used = used
+        self._listed_at = listed_at
         return instances
+
+    def _lost_address(self, key: tuple[str, str, int]) -> tuple[str, ...]:
+        """Return the last address of a port if its machine is on this link, but no longer has that address.
+
+        A machine whose DHCP lease has ended stays in the mesh by its link-local address. If its ports were hidden,
+        monitoring would drop them without an alert.
+        """
+        former = self._listed_at.get(key)
+        if former is None or self.details is None or not self.route.is_on_link:
+            return ()
+        return () if former in self.details.hosts else (former,)
 
     def _choose_all(
         self, peer: Peer, offers: list[tuple[str, wire.OfferedPort]], networks: Networks

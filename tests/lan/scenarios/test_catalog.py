@@ -281,6 +281,23 @@ async def test_a_crashed_server_stays_a_target_but_a_stopped_one_does_not(lan):
     assert offer["reason"].endswith("was ended by SIGKILL")
 
 
+async def test_a_port_is_down_while_its_machine_has_no_address(lan):
+    monitor, server = lan(hosts=2).hosts
+    await start(server, "covey offer web 8080 --check none")
+    await start(monitor, "covey agent --http 8670")
+
+    async def is_listed(address, state):
+        status, body = await get(monitor, 8670, "/status.json")
+        offers = json.loads(body)["offers"] if status == 200 else []
+        return [(offer["address"], offer["state"]) for offer in offers] == [(address, state)]
+
+    await until(lambda: is_listed(server.address, "up"), **SLOWLY)
+    server.shell("ip -4 addr flush dev eth0")  # It stays in the mesh by its link-local address.
+    await until(lambda: is_listed(server.address, "down"), **SLOWLY)
+    server.change_address("10.77.0.9/24")
+    await until(lambda: is_listed("10.77.0.9", "up"), **SLOWLY)
+
+
 async def test_the_alert_rules_report_a_failing_port_and_a_missing_machine(lan, tmp_path):
     require("promtool")
     (host,) = lan(hosts=1).hosts
