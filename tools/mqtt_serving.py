@@ -198,7 +198,7 @@ async def mqtt_ports(
 async def _announce(options: MeshOptions, port: int) -> None:
     """Announce the broker until cancelled."""
     # The host name is derived from this name, and must outlast a restart, because devices save it.
-    name = options.name.removesuffix(f"-{os.getpid()}")
+    name = options.name if options.name_is_given else options.name.removesuffix(f"-{os.getpid()}")
     try:
         async with advertise(name, _SERVICE_TYPE, port, interfaces=options.interfaces):
             await asyncio.Event().wait()

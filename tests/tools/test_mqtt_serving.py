@@ -44,6 +44,14 @@ async def test_a_broker_keeps_its_host_name_when_it_restarts(lan: LanFactory) ->
     assert hosts[0] == hosts[1]
 
 
+@pytest.mark.lan
+async def test_a_chosen_name_is_announced_even_if_it_ends_in_the_process_id(lan: LanFactory) -> None:
+    kitchen, cellar = lan(["kitchen", "cellar"]).hosts
+    browser = await cellar.start([*COVEY, "browse", "_mqtt._tcp", "--follow", "--json"])
+    await kitchen.start(["sh", "-c", 'exec "$@" --name broker-$$', "sh", *COVEY, "mqtt"])
+    assert (await browser.read_json(event="found"))["name"].startswith("broker-")
+
+
 PROBE = """
 import base64, http.client, socket, ssl, sys
 host, certificate, password = sys.argv[1:]
