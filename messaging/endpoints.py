@@ -74,6 +74,7 @@ class Endpoints:
         self.bindings: dict[str, list[Binding]] = {}
         self._bound_as: dict[str, str] = {}
         """Maps each endpoint passed to `bind` to its resolved form."""
+        self._connecting_to_name = asyncio.Lock()
 
     async def bind(self, endpoint: str) -> str:
         """Listen on an endpoint, and return its resolved form."""
@@ -100,19 +101,29 @@ class Endpoints:
         self._connections.monitor.emit(socket_events.Bound(resolved))
         return resolved
 
-    async def connect(self, endpoint: str, security: Security | None) -> None:
-        """Start connecting to an endpoint; `security` overrides the socket's."""
+    async def connect(self, endpoint: str, security: Security | None) -> Pipe | None:
+        """Start connecting to an endpoint, and return the pipe, or None for multicast.
+
+        `security` overrides the socket's.
+        """
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
             self._open_group(group, endpoint, for_bind=False)
-            return
+            return None
         self._refuse_if_sealed(endpoint)
-        direct = link_transport(endpoint)
         names = name_service(endpoint)
+        if names is None:
+            return await self._dial(endpoint, None, security)
+        # A call for a name waits for the node, and a second one must find the pipe of the first.
+        async with self._connecting_to_name:
+            return await self._dial(endpoint, names, security)
+
+    async def _dial(self, endpoint: str, names: NameService | None, security: Security | None) -> Pipe:
+        direct = link_transport(endpoint)
         canonical = (names or direct or stream_transport(endpoint)).check(endpoint, for_bind=False)
         skips_repeats = direct is None and (self._socket.connects_once or names)
-        if skips_repeats and self._connects_to(canonical):
-            return
+        if skips_repeats and (existing := self._pipe_to(canonical)) is not None:
+            return existing
         self._socket.check_proxy()
         security = checked_security(security) or self._connections.security
         named = None
@@ -132,9 +143,12 @@ class Endpoints:
         else:
             dialer = self._connections.connector(canonical, pipe)
         self._connections.dial(pipe, dialer)
+        return pipe
 
-    def _connects_to(self, canonical: str) -> bool:
-        return any(dialer.endpoint == canonical for dialer in self._connections.dialers.values())
+    def _pipe_to(self, canonical: str) -> Pipe | None:
+        """Return an outgoing pipe to an endpoint; of those to a name, a connected one if possible."""
+        pipes = [pipe for pipe, dialer in self._connections.dialers.items() if dialer.endpoint == canonical]
+        return min(pipes, key=lambda pipe: pipe.link is None, default=None)
 
     async def unbind(self, endpoint: str) -> None:
         """Stop listening on an endpoint, and gracefully close its connections."""

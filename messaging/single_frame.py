@@ -279,12 +279,15 @@ class Peer(Hiccup, NumberedPeers):
     async def connect_peer(self, endpoint: str, *, security: Security | None = None) -> int:
         """Connect and return the peer's routing id; messages may be sent to it immediately.
 
+        A `mesh://` name may get a new routing id when its socket is replaced. After `NoRoute`, call this again.
+
         Raises:
             EndpointError: the endpoint is invalid.
             StateError: `immediate` is set, which forbids sending before the connection is ready.
         """
         if self.immediate:
             raise StateError("connect_peer() does not work with the option immediate")
-        known = set(self._routes)
-        await self.connect(endpoint, security=security)
-        return (set(self._routes) - known).pop()
+        self._enter_loop()
+        pipe = await self._endpoints.connect(endpoint, security)
+        assert pipe is not None  # A PEER cannot use multicast.
+        return int.from_bytes(pipe.identity)

@@ -96,6 +96,25 @@ async def test_messages_queued_for_a_departed_socket_go_to_another(mesh: Mesh) -
         assert stays.statistics().messages_received > 250
 
 
+async def test_overlapping_and_repeated_connects_give_each_name_one_routing_id(mesh: Mesh) -> None:
+    # This node runs in another thread, like the one that sockets share, so each call has to wait for it.
+    node = covey.blocking.Node("here", secret=mesh.secret, interface="lo")
+    await asyncio.to_thread(node.open)
+    try:
+        async with covey.Peer(node=node) as hub, covey.Peer(node=node) as one, covey.Peer(node=node) as two:
+            await one.bind("mesh://one")
+            await two.bind("mesh://two")
+            names = ["mesh://one", "mesh://two", "mesh://one"]
+            first, second, third = await asyncio.gather(*map(hub.connect_peer, names))
+            assert first == third != second
+            assert await hub.connect_peer("mesh://two") == second
+            for peer, routing_id in ((one, first), (two, second)):
+                await hub.send(b"%d" % routing_id, routing_id=routing_id)
+                assert (await peer.recv_from())[1] == b"%d" % routing_id
+    finally:
+        await asyncio.to_thread(node.close)
+
+
 async def test_a_restarted_service_is_found_again(mesh: Mesh) -> None:
     here = await mesh.node("here")
     async with covey.Req(node=here) as ask:
