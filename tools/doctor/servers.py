@@ -41,8 +41,10 @@ async def check_hubs(addresses: Sequence[str]) -> list[Finding]:
 
 async def _check_hub(endpoint: str) -> list[Finding]:
     address = parse_tcp(endpoint, for_bind=False)
-    if (failure := await _check_port(address)) is not None:
-        return [failure]
+    host = await _find_open_port(address)
+    if isinstance(host, Finding):
+        return [host]
+    endpoint = f"tcp://{TcpAddress(host, address.port)}"
     async with Dealer(linger=0) as dealer:
         events = dealer.events()
         await dealer.connect(endpoint)
@@ -60,18 +62,20 @@ async def _check_hub(endpoint: str) -> list[Finding]:
     return findings
 
 
-async def _check_port(address: TcpAddress) -> Finding | None:
-    if not await look_up(address.host):
+async def _find_open_port(address: TcpAddress) -> str | Finding:
+    """Return the first of a seed's addresses that accepts a connection, since nodes need only one; or the fault."""
+    hosts = await look_up(address.host)
+    if not hosts:
         text = f"the seed or hub {address.host} is neither an address nor a name that resolves"
         return fault("seed", text, "check the name, /etc/hosts and the resolver; try its address")
-    outcome = await try_tcp(address.host, address.port)
-    if outcome == "refused":
+    outcomes = await asyncio.gather(*(try_tcp(host, address.port) for host in hosts))
+    if "connected" in outcomes:
+        return hosts[outcomes.index("connected")]
+    if "refused" in outcomes:
         remedy = f"start a node there with --gossip-bind 'tcp://*:{address.port}'; without that option it is not a seed"
         return fault("seed", f"there is no seed or hub at {address}", remedy)
-    if outcome != "connected":
-        remedy = f"covey doctor {address.host}; a firewall may drop TCP port {address.port}"
-        return fault("seed", f"the seed or hub at {address} {_FAILURES[outcome]}", remedy)
-    return None
+    remedy = f"covey doctor {address.host}; a firewall may drop TCP port {address.port}"
+    return fault("seed", f"the seed or hub at {address} {_FAILURES[outcomes[0]]}", remedy)
 
 
 async def _check_packet_size(endpoint: str, address: TcpAddress) -> list[Finding]:

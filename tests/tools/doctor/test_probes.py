@@ -9,6 +9,7 @@ import threading
 import pytest
 
 from covey.discovery.etcd.gateway import EtcdStore
+from covey.messaging import Router
 from covey.tools.doctor.connections import connect_both_ways, listen_on_node_port, try_tcp
 from covey.tools.doctor.probe_host import inspect_host, look_up
 from covey.tools.doctor.routes import asymmetric_routes, egress_interface
@@ -70,3 +71,23 @@ async def test_another_protocol_is_neither_etcd_nor_a_seed() -> None:
         assert "does not answer as a seed" in seed.text
     (gone,) = await check_etcd(EtcdStore((f"{HERE}:{port}",)))
     assert "nothing is listening" in gone.text
+
+
+@pytest.mark.lan
+@pytest.mark.parametrize("listening", ["127.0.0.1", "[::1]"])
+async def test_a_seed_needs_to_answer_at_only_one_of_its_addresses(
+    listening: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolve = socket.getaddrinfo
+
+    def both_families(host, port, family=0, *rest, **options):
+        if host != "seed":
+            return resolve(host, port, family, *rest, **options)
+        found = [row for one in ("::1", HERE) for row in resolve(one, port, 0, *rest, **options)]
+        return [row for row in found if family in (0, row[0])]
+
+    monkeypatch.setattr(socket, "getaddrinfo", both_families)
+    async with Router(linger=0) as hub:
+        port = (await hub.bind(f"tcp://{listening}:*")).rpartition(":")[2]
+        (seed,) = await check_hubs([f"seed:{port}"])
+    assert seed.text == f"the seed or hub at seed:{port} answers"
