@@ -326,6 +326,11 @@ def _error_of(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | 
     except ProtocolError:
         if status == 404:
             return ProtocolError("etcd: its JSON gateway is off; start it with --enable-grpc-gateway=true")
+        if status == 400 and b"CommonName" in body:
+            return ProtocolError(
+                "etcd: its JSON gateway refuses a client certificate with a common name while authentication is "
+                "enabled; issue one without a CN"
+            )
         return ProtocolError(
             f"etcd: unexpected HTTP status {status}; is this the address of etcd's JSON gateway?"
         )
@@ -349,13 +354,14 @@ def _load_client(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:
 
     if not tls:
         return None
+    files = store.ca_file
     try:
         context = ssl.create_default_context(cafile=store.ca_file or None)
         # Python 3.13 refuses authorities without some extensions, as `openssl req -x509` creates. etcdctl accepts them.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if store.cert_file:
+            files = f"{store.cert_file} or {store.key_file}"
             context.load_cert_chain(store.cert_file, store.key_file)
     except OSError as error:
-        files = store.ca_file or store.cert_file
         raise OptionError("etcd", f"{files}: {error.strerror or error}") from error
     return context

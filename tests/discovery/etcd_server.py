@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -45,13 +46,21 @@ class EtcdServer:
     """An etcd server on the test network or a host of the test LAN; a context manager that kills it on exit."""
 
     def __init__(
-        self, folder: Path, *, host: Host | None = None, port: int = 2379, tls: Certificates | None = None
+        self,
+        folder: Path,
+        *,
+        host: Host | None = None,
+        port: int = 2379,
+        tls: Certificates | None = None,
+        options: Sequence[str] = (),
     ) -> None:
         need("etcd")
         self._folder = folder
         self._host = host
         self._port = port
         self._tls = tls
+        self.options = list(options)
+        """Further command-line options for the next start."""
         self._address = host.address if host else "127.0.0.1"
         self._program: Program | None = None
 
@@ -76,7 +85,7 @@ class EtcdServer:
         words += ["--initial-cluster", f"default={peer}"]
         if self._tls:
             words += ["--cert-file", str(self._tls.certificate), "--key-file", str(self._tls.key)]
-        self._program = await self._start(words)
+        self._program = await self._start([*words, *self.options])
         waiter = await self._start(["python3", "-c", _WAIT, self._address, str(self._port)])
         assert await waiter.wait() == 0, self._program.errors()
         await waiter.close()

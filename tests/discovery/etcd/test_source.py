@@ -20,7 +20,7 @@ from covey.discovery.etcd.gateway import Gateway
 from covey.discovery.etcd.wire import AUTHENTICATE, PUT, RANGE, VERSION, put_request
 from covey.discovery.medium import Announcement
 from covey.discovery.sighting import Sighting
-from covey.errors import AuthenticationFailed, OptionError, ResourceError
+from covey.errors import AuthenticationFailed, OptionError, PeerRefused, ProtocolError, ResourceError
 from covey.security.mesh_seals import RecordSealer
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
@@ -464,8 +464,30 @@ async def test_a_server_that_is_not_etcd_gives_a_clear_error() -> None:
             await gateway.call("/v3/kv/range", {})
 
 
-async def test_a_missing_certificate_is_named(tmp_path: Path) -> None:
-    store = EtcdStore(("https://127.0.0.1:1",), ca_file=str(tmp_path / "none.pem"))
+@pytest.mark.parametrize("missing", ["ca_file", "cert_file", "key_file"])
+async def test_a_missing_certificate_is_named(tmp_path: Path, missing: str) -> None:
+    tls = make_certificates(tmp_path, "127.0.0.1")
+    files: dict[str, Any] = {
+        "ca_file": str(tls.ca),
+        "cert_file": str(tls.certificate),
+        "key_file": str(tls.key),
+    }
+    files[missing] = str(tmp_path / "none.pem")
+    store = EtcdStore(("https://127.0.0.1:1",), **files)
     with pytest.raises(OptionError, match=r"none\.pem"):
         async with Gateway(store, store.endpoints[0]):
             pass
+
+
+@pytest.mark.interop
+async def test_a_client_certificate_with_a_common_name_is_explained(tmp_path: Path) -> None:
+    tls = make_certificates(tmp_path, "127.0.0.1")
+    async with EtcdServer(tmp_path, tls=tls) as server:
+        await server.require_users()
+        await server.kill()
+        server.options += ["--client-cert-auth", "--trusted-ca-file", str(tls.ca)]
+        await server.start()
+        store = EtcdStore((server.url,), "node", "nodepw", str(tls.ca), str(tls.certificate), str(tls.key))
+        with pytest.raises(ProtocolError, match="issue one without a CN"):
+            async with Gateway(store, server.url):
+                pass
