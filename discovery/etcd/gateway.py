@@ -337,7 +337,9 @@ def _error_of(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | 
     reason = str(response.get("message") or response.get("error"))[:200]
     if response.get("code") == _DENIED:
         return NotPermitted(f"etcd: {reason}")
-    if response.get("code") == _UNAUTHENTICATED or "user name is empty" in reason:
+    # A JWT becomes invalid when any user or role changes, but etcd does not report that as a failed authentication.
+    needs_login = "user name is empty" in reason or "revision of auth store is old" in reason
+    if response.get("code") == _UNAUTHENTICATED or needs_login:
         return AuthenticationFailed(f"etcd: {reason}")
     if "has been compacted" in reason:
         return HistoryLost(reason)

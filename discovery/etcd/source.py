@@ -266,7 +266,7 @@ class EtcdSource:
             value = self._codec.encode(self._announcement, host)
             await gateway.call(PUT, put_request(self._codec.key_of(self._announcement), value, self._lease))
             self._announced = host
-            self.registered.set()
+        self.registered.set()
 
     async def _deregister(self, gateway: Gateway) -> None:
         value = self._codec.encode(self._announcement, "")
@@ -325,10 +325,15 @@ class EtcdSource:
     async def _watch(self, gateway: Gateway, revision: int) -> None:
         """Handle the changes since a revision; return when the store no longer has all of them."""
         request = watch_request(self._codec.prefix, end_of_prefix(self._codec.prefix), revision)
+        own_key = self._codec.key_of(self._announcement)
         async with gateway.stream(WATCH, request) as lines:
             async for line in lines:
                 update = decode_watch_message(decode_object(line))
                 for change in update.changes:
+                    if change.key == own_key and change.value is None:
+                        self._announced = (
+                            ""  # The lease may still be alive; its next renewal restores the record.
+                        )
                     self._report(self.core.apply(change, self._now()))
                 if update.compact_revision:
                     return

@@ -491,3 +491,43 @@ async def test_a_client_certificate_with_a_common_name_is_explained(tmp_path: Pa
         with pytest.raises(ProtocolError, match="issue one without a CN"):
             async with Gateway(store, server.url):
                 pass
+
+
+@pytest.mark.interop
+async def test_a_deleted_record_is_written_again(server: EtcdServer) -> None:
+    async with node(server.url, SightingLog(), uuid4()) as here:
+        await here.wait_started()
+        await server.control("del", "--prefix", "/covey/")
+        log = SightingLog()
+        async with node(server.url, log, uuid4(), 4002):
+            await log.meets(here._announcement.uuid)
+
+
+@pytest.mark.interop
+async def test_a_refused_renewal_does_not_prevent_the_goodbye(
+    server: EtcdServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def during_an_election(*_: object) -> None:
+        raise PeerRefused("etcdserver: no leader")
+
+    async with node(server.url, SightingLog(), uuid4()) as here:
+        await here.wait_started()
+        with monkeypatch.context() as patch:
+            patch.setattr(here._gateway, "call", during_an_election)
+            here._interfaces_changed.set()
+            await until(lambda: not here.registered.is_set())
+        here._interfaces_changed.set()
+        await until(here.registered.is_set)
+    assert await server.keys() == []
+
+
+@pytest.mark.interop
+async def test_a_jwt_is_renewed_after_another_user_was_added(tmp_path: Path) -> None:
+    keys = make_certificates(tmp_path, "127.0.0.1")
+    tokens = f"jwt,pub-key={keys.certificate},priv-key={keys.key},sign-method=ES256"
+    async with EtcdServer(tmp_path, options=["--auth-token", tokens]) as server:
+        await server.require_users()
+        async with Gateway(EtcdStore((server.url,), user="node", password="nodepw"), server.url) as gateway:
+            await server.control("user", "add", "other:otherpw", user="root:rootpw")
+            await gateway.call(PUT, put_request(b"/covey/1/record", b"", 0))
+        assert await server.keys(user="root:rootpw") == ["/covey/1/record"]
