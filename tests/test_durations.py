@@ -61,7 +61,9 @@ def test_a_node_refuses_nan(argument):
 @pytest.mark.parametrize(("name", "argument"), METHODS)
 async def test_each_method_of_a_node_refuses_nan(name, argument):
     async def use(method):
-        parameters = inspect.signature(method).parameters.values()
+        parameters = [
+            one for one in inspect.signature(method).parameters.values() if one.kind != one.VAR_POSITIONAL
+        ]
         required = {one.name: ARGUMENTS.get(one.name, "x") for one in parameters if one.default is one.empty}
         await method(**required, **{argument: nan})
 

@@ -81,6 +81,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.ANSWER: None,
     # Topics, from subscribers
     Kind.INTEREST: None,  # Only permitted topics count for the answer.
+    Kind.DIRECT: None,  # It only spares its sender copies.
 }
 """What a peer's certificate must permit for each request; None if every member may send it."""
 _MAX_REPORTED_LENGTH = 100

@@ -23,7 +23,7 @@ from tests.mesh.topics.test_current import CASES, SECOND, A, B, C, deletion, las
 
 
 def store_all(store, messages):
-    ingest = Ingest(SimpleNamespace(began=0))
+    ingest = Ingest(SimpleNamespace(began=0, queue_marker=None))
     store.add(ingest._rows(messages))
 
 
