@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 
 import covey.blocking as covey
+from covey.blocking.helper import helper
+from covey.blocking.program import program
 from tests.waiting import blocking_until
 
 _PROGRAM = Path(__file__).with_name("burst_scenarios.py")
@@ -211,7 +213,10 @@ class Cycles:
 
 @pytest.fixture
 def cycles(monkeypatch):
-    return Cycles(monkeypatch)
+    yield Cycles(monkeypatch)
+    loop = program()
+    with loop.lock:  # Later tests need the helper, which would otherwise wait for the patched tick.
+        helper().check_later(loop, 0)
 
 
 @pytest.fixture(params=["Pub", "XPub", "Radio"])
