@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import covey.blocking as covey
+from covey.blocking.batch import Burst
 from covey.blocking.helper import helper
 from covey.blocking.program import program
 from tests.waiting import blocking_until
@@ -213,9 +214,14 @@ class Cycles:
 
 @pytest.fixture
 def cycles(monkeypatch):
+    timed = []
+    start_timer = Burst._start_timer
+    monkeypatch.setattr(Burst, "_start_timer", lambda burst: (timed.append(burst), start_timer(burst)))
     yield Cycles(monkeypatch)
     loop = program()
     with loop.lock:  # Later tests need the helper, which would otherwise wait for the patched tick.
+        for burst in timed:
+            burst._stop_timer()
         helper().check_later(loop, 0)
 
 
