@@ -209,6 +209,8 @@ class Offer:
         """Whether changes are announced: from the end of `__aenter__` until the checks stop."""
         self._checked = asyncio.Event()
         """Set when the first check has ended, or has been stopped."""
+        self._refusal: StateError | None = None
+        """Why this process cannot run the first check at all."""
         self._advertiser = Advertiser(offers.tasks)
         self._was_entered = False
         self._loop = running_loop()
@@ -269,8 +271,11 @@ class Offer:
             await self._offers.machine.announce()
             checked = asyncio.Event()
             self._checked = checked
+            self._refusal = None
             self._start_checks().add_done_callback(lambda _: checked.set())
             await wait_event(checked, patience)
+            if self._refusal is not None:
+                raise self._refusal
             if self._offers.is_closed:
                 raise StateError("the node has left the mesh")
             if not self._health:
@@ -332,6 +337,11 @@ class Offer:
         while True:
             try:
                 await self._check()
+            except StateError as error:
+                if self._is_running:
+                    raise
+                self._refusal = error
+                return
             finally:
                 self._checked.set()
             if self._is_running:
