@@ -233,6 +233,10 @@ class AccessPolicy:
         """Return the topics on which this node may publish now, or None if no certificate restricts it."""
         return None
 
+    def may_keep(self, topic: str) -> bool:
+        """Return whether this node may both subscribe to a topic and publish on it now."""
+        return True
+
     def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns | None:
         """Return the topics that a subscriber may receive, or None if it may receive all."""
         return None

@@ -446,13 +446,9 @@ class Topics:
             ),
             commit_interval=commit_interval,
             name_of=self._subscribing.name_of,
-            may_serve=None if self._access.topics_to_publish() is None else self._may_publish,
+            may_serve=None if self._access.topics_to_publish() is None else self._access.may_keep,
             has_long_term_keys=self._signatures is not None,
         )
-
-    def _may_publish(self, topic: str) -> bool:
-        permitted = self._access.topics_to_publish()
-        return permitted is None or permitted.allows(topic)
 
     # -- interests and solicitations
 

@@ -37,6 +37,10 @@ class CertifiedAccess(AccessPolicy):
     def topics_to_publish(self) -> Patterns:
         return self._trust.permissions_of(None).publish
 
+    def may_keep(self, topic: str) -> bool:
+        permissions = self._trust.permissions_of(None)
+        return permissions.subscribe.allows(topic) and permissions.publish.allows(topic)
+
     def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns:
         return self._trust.permissions_of(_key_of(subscriber)).subscribe
 
