@@ -92,6 +92,9 @@ class Recipient(CursorOwner, ABC):
         self.permits = None if permitted is None else permitted.allows
         return has_changed
 
+    def add_state_beyond(self, former: Patterns) -> None:
+        """Give its subscriptions the values and last words that its former permissions have withheld."""
+
     @property
     def is_counted(self) -> bool:
         """Whether `publish` counts it."""

@@ -134,6 +134,20 @@ class Session(Recipient):
             self.leave_feed()
         return has_changed
 
+    def add_state_beyond(self, former: Patterns) -> None:
+        """Implement `Recipient.add_state_beyond`."""
+        for subscription_id, pattern in self.patterns.items():
+            cursor = self.cursors.get(subscription_id)
+            if cursor is None or not cursor.patterns:
+                continue  # Snapshots and barriers follow no topics.
+            self._write_wills(pattern, 0)
+            added = [topic for topic in self._log.matching(self, pattern) if not former.allows(topic.encoded)]
+            for batch in self._log.unnumbered(row for topic in added for row in topic.kept):
+                cursor.append(batch)
+            if self._content.stored.keepers and cursor.outlet is not None:
+                self._content.stored.serve_afresh(self, subscription_id)
+        self.flush()
+
     # -- connections
 
     def connect(self, pipe: Pipe, hello: Hello, round_trip: float) -> None:
@@ -326,9 +340,7 @@ class Session(Recipient):
         """Attach a cursor to the connection, after the frames that must precede its messages."""
         content = self._content
         # Last words go first, because this node may die as soon as the subscriber has its value.
-        for will in content.wills.changes_for(pattern, request.position):
-            if self.may_receive(will.topic.encode()) and self._sent_wills.get(will.topic) != will:
-                self._write_will(will)
+        self._write_wills(pattern, request.position)
         # Only a keeper or a resuming subscription can hold a value that its publisher has forgotten meanwhile.
         if request.is_keeper or request.position:
             for frame in content.foreign_tombstones(self, pattern):
@@ -457,6 +469,12 @@ class Session(Recipient):
         """Implement `Recipient.send_will`."""
         self._write_will(will)
         self.flush()  # The program may die before its event loop runs again.
+
+    def _write_wills(self, pattern: TopicPattern, position: int) -> None:
+        """Write the last words that a subscription at a position lacks."""
+        for will in self._content.wills.changes_for(pattern, position):
+            if self.may_receive(will.topic.encode()) and self._sent_wills.get(will.topic) != will:
+                self._write_will(will)
 
     def _write_will(self, will: Will) -> None:
         if will.content is None:

@@ -293,6 +293,7 @@ class PublisherSocket(Socket):
                 permitted = access.topics_permitted_to_key(self._host.public_key_of(recipient.uuid))
             else:
                 permitted = access.topics_permitted_to(properties)
+            former = recipient.permitted
             if not recipient.permit(permitted):
                 continue
             has_frames = any(cursor.has_unsent_frames() for cursor in recipient.cursors.values())
@@ -300,6 +301,8 @@ class PublisherSocket(Socket):
                 # They cannot be filtered by topic, so the subscriber must ask for them again.
                 self._cut_off(recipient, "its permissions have changed")
             self.log.apply_permissions(recipient)
+            if former is not None:
+                recipient.add_state_beyond(former)
             recipient.send()
         self.prospects.apply_permissions()
         self.changed.wake_all()

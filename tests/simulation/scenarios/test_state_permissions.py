@@ -43,3 +43,72 @@ async def test_a_keeper_serves_no_topic_that_it_has_lost_a_permission_for(world,
     assert await house.get() == [b"open"]
     await certify(authority, "keeper", **{action: CELLAR})
     assert await house.get() == []
+
+
+@pytest.mark.parametrize("latest", [False, True])
+@simulated
+async def test_a_wider_certificate_brings_the_current_values(world, tmp_path, latest):
+    house, authority = certified_house(world, tmp_path)
+    await certify(authority, "display", subscribe=CELLAR)
+    await house.keeper()
+    received = await listen(await house.node("display"), "house/", latest=latest)
+    panel, job = await house.node("panel"), await house.node("reader")
+    await panel.run(panel.node.last_words(TOPIC, b"offline"))
+    await house.publish(panel, b"online", keep=True)
+    await panel.run(panel.node.publish("house/cellar/light", b"on", keep=True))
+    await retain(panel, b"eco", "house/mode")
+    await retain(job, b"21", "house/target")
+    await retain(job, b"12", "house/cellar/target")
+    await job.exit()
+    await asyncio.sleep(5)
+    assert data(received) == [b"on", b"12"]
+
+    received.clear()
+    await certify(authority, "display")
+    assert sorted(data(received)) == [b"21", b"eco", b"online"]
+
+
+@simulated
+async def test_last_words_reach_a_subscription_that_was_permitted_after_they_were_set(world, tmp_path):
+    house, authority = certified_house(world, tmp_path)
+    await certify(authority, "display", subscribe=CELLAR)
+    received = await listen(await house.node("display"), "house/")
+    panel = await house.node("panel")
+    await panel.run(panel.node.last_words(TOPIC, b"offline"))
+    await certify(authority, "display")
+    await house.publish(panel, b"online", keep=True)
+    panel.kill()
+    await asyncio.sleep(60)
+    assert data(received) == [b"online", b"offline"]
+
+
+@simulated
+async def test_an_older_value_that_becomes_permitted_does_not_stay_current(world, tmp_path):
+    house, authority = certified_house(world, tmp_path)
+    await certify(authority, "display", subscribe=CELLAR)
+    received = await listen(await house.node("display"), "house/")
+    older, newer = await house.node("panel"), await house.node("reader")
+    await house.publish(older, b"older", keep=True)
+    await house.publish(newer, b"newer", keep=True)
+    older.stop()
+    await certify(authority, "display")
+    older.resume()
+    await asyncio.sleep(15)
+    assert data(received)[-1:] == [b"newer"]
+
+
+@simulated
+async def test_a_subscription_that_regains_its_permission_gets_what_has_changed(world, tmp_path):
+    house, authority = certified_house(world, tmp_path)
+    await house.keeper()
+    received = await listen(await house.node("display"), "house/")
+    panel = await house.node("panel")
+    await house.publish(panel, b"online", keep=True)
+    await retain(panel, b"eco", "house/mode")
+    await retain(panel, b"18", "house/target")
+    await certify(authority, "display", subscribe=CELLAR)
+    await retain(panel, b"21", "house/target")
+    received.clear()
+    await certify(authority, "display")
+    assert sorted(data(received)) == [b"21", b"online"]
+    assert all(message.kept for message in received)
