@@ -140,6 +140,18 @@ def test_a_message_that_cannot_fit_is_refused_and_evicts_nothing(tmp_path, size,
         assert newest(store) == SETPOINTS | {"log": 33}
 
 
+def test_only_the_eviction_of_current_values_is_reported(tmp_path, caplog):
+    with opened(tmp_path / "a.db", 1_000_000) as store:
+        add_setpoints(store)
+        store.add([message("log", number, bytes(10_000)) for number in range(100, 300)])
+        store.add([message("map", 300, bytes(1_030_000), encoding=KEEP)])
+        assert store.refused
+        assert not caplog.text
+        for number in range(400, 430):
+            store.add([message(f"job/{number}", number, bytes(50_000), encoding=KEEP)])
+        assert caplog.text.count("the oldest current values are deleted; raise max_size") == 1
+
+
 def test_a_large_value_can_replace_itself(tmp_path):
     with opened(tmp_path / "a.db", 1_000_000) as store:
         add_setpoints(store)
