@@ -6,10 +6,10 @@ import covey
 
 
 async def work(broker: str) -> None:
+    # hello_msg is sent on every connection, so a broker that has restarted learns of this worker again.
     # With this linger, Ctrl-C waits at most a second for a broker that is down.
-    async with covey.Dealer(linger=1000) as worker:
+    async with covey.Dealer(hello_msg=b"ready", linger=1000) as worker:
         await worker.connect(broker)
-        await worker.send(b"ready")
         async for *envelope, request in worker:
             print("asked:", request.decode(), flush=True)
             await worker.send_multipart([*envelope, request.upper()])

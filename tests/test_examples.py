@@ -43,7 +43,11 @@ async def test_the_broker_forwards_requests_and_replies(tmp_path: Path) -> None:
     second = await start("broker_worker.py", workers)
     late = await start("broker_client.py", clients, "and now?")
     assert await late.readline() == "AND NOW?"
-    for program in (early, late, second, broker):
+    await broker.close()
+    restarted = await start("broker.py", clients, workers)
+    last = await start("broker_client.py", clients, "still there?")
+    assert await last.readline() == "STILL THERE?"
+    for program in (early, late, last, second, restarted):
         await program.close()
 
 
