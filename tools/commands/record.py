@@ -6,7 +6,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
@@ -36,6 +36,8 @@ _REPORT_INTERVAL = 1.0
 _DRAIN_TIMEOUT = 5.0
 """Seconds to wait after Ctrl-C or a trigger for messages that were already published. They may be queued at their
 publishers, but a stopped one must not hold up the end."""
+_TRIGGER_GRACE = 0.1
+"""Seconds to wait for a trigger after a stop signal, which can overtake a SIGUSR1 that was sent just before it."""
 _UNUSED_TOPIC = "$covey/record/none"
 _SWITCH_INTERVAL = 0.0002
 """The GIL switch interval in seconds. With Python's default of 5 ms, the writer thread would stall the node long enough
@@ -233,17 +235,35 @@ async def _record_last(
                 write_notice(
                     f"keeping the last {seconds} s in memory; {' or '.join(triggers_text)} writes them"
                 )
-                while True:
-                    await triggered.wait()
+
+                async def write() -> None:
                     triggered.clear()
                     await _catch_up(node)
                     kept = await _kept(node, patterns)
                     recorder.take_all()  # These messages precede the kept values.
                     if not await _save(buffer, output, kept):
                         failed.append(output)
+
+                await _write_when_triggered(triggered, write)
         except* Exception as errors:
             status = _report_error(errors, "recording has ended")
     return status
+
+
+async def _write_when_triggered(triggered: asyncio.Event, write: Callable[[], Awaitable[None]]) -> NoReturn:
+    """Call `write` after each trigger. A shutdown often follows an alarm, so a cancellation waits for those calls."""
+    writing: asyncio.Future[None] | None = None
+    try:
+        while True:
+            await triggered.wait()
+            writing = asyncio.ensure_future(write())
+            await asyncio.shield(writing)
+    finally:
+        if writing is not None:
+            await writing
+        await asyncio.sleep(_TRIGGER_GRACE)
+        if triggered.is_set():
+            await write()
 
 
 async def _watch(triggers: Subscription[Any], triggered: asyncio.Event) -> None:

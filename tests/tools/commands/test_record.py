@@ -104,6 +104,15 @@ def test_the_last_messages_are_written_on_demand(start: Start, options: list[str
     ]
 
 
+def test_a_trigger_just_before_the_end_is_written(start: Start, options: list[str], tmp_path: Path) -> None:
+    path = tmp_path / "run.mcap"
+    recorder = start("record", "data", "-o", str(path), "--last", "60s")
+    assert run_covey("pub", "data", "1", "--wait", str(TIMEOUT), *options).returncode == 0
+    recorder.process.send_signal(signal.SIGUSR1)
+    assert recorder.signal(signal.SIGTERM) == 0
+    assert [message.topic for message in covey.open_recording(path)] == ["data"]
+
+
 def test_a_recorder_that_cannot_write_ends(start: Start, options: list[str], tmp_path: Path) -> None:
     folder = tmp_path / "disk"
     folder.mkdir()
