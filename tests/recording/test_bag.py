@@ -89,6 +89,12 @@ def test_a_folder_without_metadata_is_read_in_numeric_order(tmp_path: Path) -> N
     assert values(tmp_path) == [1, 2, 10]
 
 
+def test_files_in_the_order_of_a_shell_are_read_oldest_first(tmp_path: Path) -> None:
+    for number in (1, 2, 10):
+        write(tmp_path / f"run{f'-{number}' * (number > 1)}.mcap", [message("a", number, number)])
+    assert values(*sorted(tmp_path.glob("run*.mcap"))) == [1, 2, 10]
+
+
 def test_the_remaining_files_of_a_bag_are_read(tmp_path: Path) -> None:
     bag = make_bag(tmp_path / "bag")
     (bag / "bag_10.mcap").unlink()

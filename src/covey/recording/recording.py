@@ -147,7 +147,10 @@ class Recording:
         return self._read(is_wanted, begin, end)
 
     def _files(self) -> list[RecordedFile]:
-        return [file for path in self.paths for file in files_of(path)]
+        parts = [files_of(path) for path in self.paths]
+        if len(parts) > 1:  # A shell expands `run*.mcap` to run-10, run-2, run.
+            parts.sort(key=lambda files: _first_arrival(files[0]))
+        return [file for files in parts for file in files]
 
     def _read(
         self, is_wanted: Callable[[str], bool], begin: int | None = None, end: int | None = None
@@ -250,8 +253,8 @@ def open_recording(*paths: str | os.PathLike[str] | Iterable[TopicMessage[Any]])
     """Open a recording from `covey record`, another MCAP file, or a ROS 2 bag.
 
     Args:
-        paths: the path of its file or folder, or of several consecutive files. Alternatively, messages such
-            as those that `node.get(topic, since=...)` returns.
+        paths: the path of its file or folder, or of several files, which are read oldest first. Alternatively,
+            messages such as those that `node.get(topic, since=...)` returns.
     """
     if not paths:
         raise TypeError("open_recording needs the path of a file")
@@ -375,6 +378,14 @@ def _open_reader(file: RecordedFile, open_channel: Callable[[Channel], Any]) -> 
         except CorruptFile as error:
             what = "is damaged" if reader else "is not a recording, or is damaged"
             raise InvalidValue(f"{path} {what} ({error})") from error
+
+
+def _first_arrival(file: RecordedFile) -> float:
+    """Return when a file's first message arrived; infinity if there is none. Errors are left to the real read."""
+    with suppress(InvalidValue, OSError), _open_reader(file, lambda _channel: True) as reader:
+        for received, *_ in reader.messages():
+            return received
+    return inf
 
 
 def _next_batch(messages: Iterator[Recorded], errors: list[Exception]) -> list[Recorded]:
