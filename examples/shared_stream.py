@@ -15,6 +15,8 @@ async def store(call):
 
 async def jobs(readings):
     async for reading in readings:
+        if reading.missed:
+            print("missed:", reading.missed, "readings on", reading.topic, flush=True)
         if not (reading.kept or reading.deleted):  # A kept value would be stored again after each restart.
             yield reading.topic, reading.value
 
