@@ -20,11 +20,12 @@ def store(message):
 
 @asynccontextmanager
 async def lifespan(app):
-    async with (
-        covey.Node.from_environment(f"web-{os.getpid()}") as node,
-        node.subscribe("lab/config", exact=True, own=True, latest=True).on_message(store),
-    ):
-        yield {"node": node}
+    async with covey.Node.from_environment(f"web-{os.getpid()}") as node:
+        # Without this, a new worker would answer its first requests with an empty configuration.
+        if message := await node.current("lab/config"):
+            store(message)
+        async with node.subscribe("lab/config", exact=True, own=True, latest=True).on_message(store):
+            yield {"node": node}
 
 
 app = FastAPI(lifespan=lifespan)

@@ -107,6 +107,23 @@ async def test_fastapi_workers_share_the_newest_configuration(start, node, port)
     assert "Traceback" not in server.errors()
 
 
+FASTAPI_STARTUP = """
+import asyncio, runpy, sys
+recipe = runpy.run_path(sys.argv[1])
+async def main():
+    async with recipe["lifespan"](None):
+        print(recipe["current"]["config"])
+asyncio.run(main())
+"""
+
+
+@pytest.mark.needs("fastapi")
+async def test_a_fastapi_worker_has_the_configuration_before_its_first_request(start, node):
+    await node.publish("lab/config", {"rate": 10}, keep=True)
+    worker = await start("-c", FASTAPI_STARTUP, EXAMPLES / "fastapi_config.py")
+    assert await worker.readline(timeout=60) == "{'rate': 10}"
+
+
 @pytest.mark.needs("flask", "gunicorn", "gevent")
 @pytest.mark.parametrize("workers", ["--threads=8", "--worker-class=gevent"])
 async def test_flask_calls_a_service_from_concurrent_requests(start, node, port, workers):
