@@ -18,12 +18,12 @@ newest = {}
 
 
 def store(reading):
-    newest[reading.topic] = reading.value
+    newest[reading.topic] = "no value" if reading.deleted else f"{reading.value} °C"
 
 
 def refresh():
     if readings := newest.copy():
-        label.setText("\n".join(f"{topic}: {value} °C" for topic, value in readings.items()))
+        label.setText("\n".join(f"{topic}: {text}" for topic, text in readings.items()))
 
 
 timer = QTimer()
