@@ -156,6 +156,10 @@ class Router(Probing, SendsHello, RoutedSender, Receiver[list[bytes]]):
         self._routes[name] = pipe
         self.connect_routing_id = b""
 
+    def has_assigned_id(self, pipe: Pipe) -> bool:
+        """Return whether the pipe's routing id came from `connect_routing_id`."""
+        return pipe.state is _LOCAL_ROUTING_ID and not pipe.leaving
+
     def _add_route(self, pipe: Pipe) -> None:
         identity = pipe.properties.identity if pipe.properties is not None else b""
         if pipe.state is _SUPERSEDED:

@@ -148,7 +148,8 @@ class Endpoints:
     def _pipe_to(self, canonical: str) -> Pipe | None:
         """Return an outgoing pipe to an endpoint; of those to a name, a connected one if possible."""
         pipes = [pipe for pipe, dialer in self._connections.dialers.items() if dialer.endpoint == canonical]
-        return min(pipes, key=lambda pipe: pipe.link is None, default=None)
+        attached = self._connections.pipes
+        return min(pipes, key=lambda pipe: (pipe not in attached, pipe.link is None), default=None)
 
     async def unbind(self, endpoint: str) -> None:
         """Stop listening on an endpoint, and gracefully close its connections."""

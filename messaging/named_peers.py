@@ -32,6 +32,7 @@ _WARN_AFTER = 3.0
 """Seconds for which attempts must keep failing, although the peer's node is alive, before a warning."""
 _TOKEN_SIZE = 16
 _SOCKET_GONE = "the bound socket is gone"
+_TAKEN_OVER = "the peer is connected again under the routing id that the program has assigned"
 
 _log = get_logger(__name__)
 
@@ -153,16 +154,25 @@ class NamedPeers:
         }
         free = [target for key, target in known.items() if key not in taken]
         connected = [
-            dialer.target
+            dialer
             for dialer in self.dialers.values()
             if dialer.target and dialer.pipe.link is not None and not self.paths.is_skipped(dialer.pipe)
         ]
+        socket = self.connections.socket
+        has_other_peer = any(
+            dialer.target and dialer.pipe in self.connections.pipes for dialer in self.dialers.values()
+        )
         for dialer in [other for other in self.dialers.values() if other.target is None]:
             if free:
                 dialer.is_spare = False
                 dialer.switch_to(free.pop(0))
+            elif socket.has_assigned_id(dialer.pipe):
+                self._take_over(dialer, connected)
             elif connected:
                 self._retire(dialer, connected[0])
+            elif has_other_peer and not socket.sends_in_turn:
+                # A ROUTER refuses the other peer for as long as this pipe holds the same routing id.
+                self.connections.forget(dialer.pipe, _SOCKET_GONE)
         if not self.connections.closed:
             for bound in free:
                 self._add(bound)
@@ -180,15 +190,22 @@ class NamedPeers:
         connections.dialers[pipe] = dialer
         dialer.switch_to(bound)
 
-    def _retire(self, dialer: NamedDialer, other: BoundSocket) -> None:
-        """Remove a pipe that has no target; `other` gets its unsent messages if the socket type allows any receiver."""
+    def _take_over(self, dialer: NamedDialer, connected: Sequence[NamedDialer]) -> None:
+        """Let a pipe that has no target replace a connected one, so that its routing id stays valid."""
+        other = next((other for other in connected if not other.pipe.leaving), None)
+        if other is not None:
+            dialer.switch_to(other.target)
+            self.connections.close_gracefully(other.pipe, _TAKEN_OVER, self.connections.socket.linger)
+
+    def _retire(self, dialer: NamedDialer, other: NamedDialer) -> None:
+        """Remove a pipe that has no target; the peer of `other` gets its unsent messages if any peer may take them."""
         pipe = dialer.pipe
         socket = self.connections.socket
         if not pipe.unsent or not socket.sends_in_turn:
             self.connections.forget(pipe, _SOCKET_GONE)
             return
         dialer.is_spare = True
-        dialer.switch_to(other)
+        dialer.switch_to(other.target)
         if not pipe.leaving and not socket.awaits(pipe):
             self.connections.close_gracefully(pipe, _SOCKET_GONE, -1)
 

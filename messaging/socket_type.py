@@ -70,6 +70,10 @@ class SocketType(SocketOptions):
         """Return whether a reply is expected from this particular peer."""
         return False
 
+    def has_assigned_id(self, pipe: Pipe) -> bool:
+        """Return whether the program has chosen the routing id of this pipe, and sends to it."""
+        return False
+
     # -- pipe lifecycle, in order -------------------------------------------------------------------------
 
     def pipe_dialling(self, pipe: Pipe) -> None:

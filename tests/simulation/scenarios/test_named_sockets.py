@@ -388,6 +388,27 @@ async def test_the_queue_of_a_peer_that_left_during_an_outage_goes_to_the_one_th
     assert set(waiting + late) <= set(absent.numbers)
 
 
+@pytest.mark.parametrize("option", ["routing_id", "connect_routing_id"])
+@pytest.mark.parametrize("overlap", [0, 2])
+@simulated
+async def test_a_routing_id_leads_to_the_successor_of_a_killed_socket(world, option, overlap):
+    here, there = hosts_on(world, world.link())
+    own = {"routing_id": b"server"} if option == "routing_id" else {}
+    assigned = {} if own else {"connect_routing_id": b"server"}
+    router = await End.start(here, covey.Router, binds=False, **assigned)
+    first = await End.start(there, covey.Dealer, binds=True, **own)
+    await asyncio.sleep(5)
+    second = await End.start(there, covey.Dealer, binds=True, **own)
+    await asyncio.sleep(overlap)
+    first.process.kill()
+    second.collect()
+    await asyncio.sleep(15)
+    await router.process.run(router.socket.send_multipart([b"server", b"7"]))
+    await asyncio.sleep(1)
+    assert second.numbers == [7]
+    assert router.socket.connected_count() == second.socket.connected_count() == 1
+
+
 @either_end_binds
 @simulated
 async def test_a_publisher_keeps_sending_to_a_peer_that_seems_dead(world, sender_binds):
