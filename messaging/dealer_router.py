@@ -168,6 +168,10 @@ class Router(Probing, SendsHello, RoutedSender, Receiver[list[bytes]]):
             if pipe.state is _LOCAL_ROUTING_ID or identity in (b"", pipe.identity):
                 return
             del self._routes[pipe.identity]
+            # Unlike an address, a name is shared, so another routing id there means another program.
+            is_to_name = bool(pipe.listener_id)
+            if is_to_name:
+                self._drop_queue(pipe)
         if identity and identity in self._routes:
             if not self.router_handover:
                 # libzmq keeps such a connection open but never reads it; covey closes it and reports the reason.
@@ -177,6 +181,13 @@ class Router(Probing, SendsHello, RoutedSender, Receiver[list[bytes]]):
             self._release_identity(old)
         pipe.identity = identity or self._make_identity()
         self._routes[pipe.identity] = pipe
+
+    def _drop_queue(self, pipe: Pipe) -> None:
+        """Drop and count the messages that were queued for a pipe's former peer."""
+        queued = len(pipe.outbox)
+        pipe.reset()
+        self.count_dropped(pipe, queued, f"not sent: the peer {pipe.identity!r} is gone")
+        self.pipe_writable(pipe)
 
     def _release_identity(self, pipe: Pipe) -> None:
         """Keep the connection open, as libzmq does: a disconnected peer would reconnect and reclaim the id."""

@@ -409,6 +409,29 @@ async def test_a_routing_id_leads_to_the_successor_of_a_killed_socket(world, opt
     assert router.socket.connected_count() == second.socket.connected_count() == 1
 
 
+@pytest.mark.parametrize("restarted", [(0, 1), (1, 0)])
+@simulated
+async def test_the_queue_of_a_routing_id_goes_to_no_other_peer(world, restarted):
+    here, there = hosts_on(world, world.link())
+    router = await End.start(here, covey.Router, binds=False)
+    ids = [b"0", b"1"]
+    workers = [await End.start(there, covey.Dealer, binds=True, routing_id=own) for own in ids]
+    await asyncio.sleep(5)
+    for worker in workers:
+        worker.process.kill()
+    await asyncio.sleep(5)
+    for own in ids:
+        await router.process.run(router.socket.send_multipart([own, own]))
+    for number in restarted:
+        workers[number] = (await End.start(there, covey.Dealer, binds=True, routing_id=ids[number])).collect()
+        await asyncio.sleep(5)
+    for own in ids:
+        await router.process.run(router.socket.send_multipart([own, own]))
+    await asyncio.sleep(1)
+    assert [set(worker.numbers) for worker in workers] == [{0}, {1}]
+    assert sum(len(worker.numbers) for worker in workers) + router.dropped == 4
+
+
 @either_end_binds
 @simulated
 async def test_a_publisher_keeps_sending_to_a_peer_that_seems_dead(world, sender_binds):
