@@ -3,6 +3,7 @@
 import asyncio
 import os
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from covey.errors import KeyFileError
-from covey.mqtt.tls import client_context, own_certificate, server_context
+from covey.mqtt.tls import client_context, fingerprint, own_certificate, server_context
 from covey.mqtt.tls_layer import TlsLayer
 from tests.waiting import until
 
@@ -94,6 +95,16 @@ def test_an_unsuitable_certificate_is_kept_with_a_warning(files, caplog):
     own_certificate(os.path.dirname(files[0]), ["cellar.lan"])
     assert "is not valid for cellar.lan" in caplog.text
     assert Path(files[0]).read_bytes() == before
+
+
+def test_servers_that_start_together_get_the_same_certificate(tmp_path):
+    def start(_):
+        certificate, key = own_certificate(str(tmp_path))
+        server_context(certificate, key)
+        return fingerprint(certificate)
+
+    with ThreadPoolExecutor() as pool:
+        assert len(set(pool.map(start, range(3)))) == 1
 
 
 def test_errors_name_the_file_that_is_wrong(files, tmp_path):

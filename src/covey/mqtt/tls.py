@@ -26,6 +26,7 @@ from covey.errors import KeyFileError
 from covey.logs import get_logger
 from covey.security.key_file import write_key_file
 from covey.system.entries import make_folders
+from covey.system.files import locked
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import interface_addresses
 from covey.unexpected import contained
@@ -102,14 +103,21 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
             make_folders(folder)
         except OSError as error:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
-        hosts = list(host_names)
-        hosts += [interface.address for interface in interface_addresses() if not interface.is_link_local]
-        public, private = _generate(hosts)
-        # The certificate comes last, because its existence marks the pair as complete.
-        write_key_file(key, private, secret=True, overwrite=True)
-        write_key_file(certificate, public, secret=False, overwrite=True)
+        with locked(folder):
+            # A broker and an agent that start together must not each serve a certificate of their own.
+            if not os.path.exists(certificate):
+                _write_new_certificate(certificate, key, host_names)
     _warn_if_unsuitable(certificate, _read_certificate(certificate), [*host_names, *_addresses_for_clients()])
     return certificate, key
+
+
+def _write_new_certificate(certificate: str, key: str, host_names: Sequence[str]) -> None:
+    hosts = list(host_names)
+    hosts += [interface.address for interface in interface_addresses() if not interface.is_link_local]
+    public, private = _generate(hosts)
+    # The certificate comes last, because its existence marks the pair as complete.
+    write_key_file(key, private, secret=True, overwrite=True)
+    write_key_file(certificate, public, secret=False, overwrite=True)
 
 
 class AddressCheck:
