@@ -17,7 +17,7 @@ from prometheus_client.exposition import choose_encoder
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
 from covey.mesh.node import Node
-from covey.mqtt.http.listener import HttpListener, admit
+from covey.mqtt.http.listener import UNBUFFERED, HttpListener, admit
 from covey.tools.catalog.formats import prometheus_targets
 from covey.tools.listening import listening, opening
 
@@ -160,7 +160,7 @@ class StatusPage:
         if self._updates.is_full:
             raise web.HTTPServiceUnavailable(text="Too many pages are open. Close some.\n")
         admit(request)  # `PageUpdates` limits the number of streams.
-        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream", **UNBUFFERED})
         await response.prepare(request)
         async with aclosing(messages):
             async for message in messages:

@@ -69,6 +69,7 @@ async def test_shells_publish_read_follow_and_forget(http):
         async with session.get("/topics/temp/kitchen") as answer:
             assert float(await answer.text()) == 21.5
         async with session.get("/topics/temp/*", headers={"Accept": "text/event-stream"}) as events:
+            assert events.headers["X-Accel-Buffering"] == "no"
             line = await events.content.readline()
             assert json.loads(line.removeprefix(b"data: "))["topic"] == "temp/kitchen"
         async with session.delete("/topics/temp/kitchen") as answer:

@@ -22,6 +22,7 @@ HOSTILE = 'a "quoted" <b>\\\n\x1b[2J'
 
 async def refusals_on_page(client):
     async with client.get("/changes") as stream:
+        assert stream.headers["X-Accel-Buffering"] == "no"
         async for line in stream.content:
             if line.startswith(b"data: ") and (table := json.loads(line[6:]).get("refusals")):
                 return [*table.values()]

@@ -39,7 +39,7 @@ from ..protocol.packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, SHUTTING_DOW
 from ..protocol.properties import encode_call_properties
 from ..sessions.access import Guest
 from .formats import error_json, item_json, kind_of, kind_of_answer, message_json
-from .listener import admit
+from .listener import UNBUFFERED, admit
 from .websocket import serve_websocket
 
 if TYPE_CHECKING:
@@ -503,6 +503,8 @@ class _Output:
         self.response = web.StreamResponse(
             headers={"Content-Type": content_type, "Cache-Control": "no-store"}
         )
+        if content_type == _EVENTS:
+            self.response.headers.update(UNBUFFERED)
         self.response.content_length = length
         self._request = request
         self._buffer = bytearray()

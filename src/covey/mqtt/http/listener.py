@@ -31,6 +31,8 @@ _IDLE_TIMEOUT = 75.0
 """Seconds for which an authenticated connection waits for its next request."""
 _SHUTDOWN_TIMEOUT = 0.2
 MAX_HEADER_SIZE = 32 << 10
+UNBUFFERED = {"X-Accel-Buffering": "no"}
+"""The header of an event stream without which nginx, as a reverse proxy, holds events back until its buffer is full."""
 
 _log = get_logger(__name__)
 # aiohttp logs a traceback for each malformed request, which would let anybody fill the log.
