@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -75,6 +77,21 @@ async def test_a_failed_handshake_is_reported_with_its_cause(files, data, cause)
         writer.close()
         await until(lambda: failures)
     assert failures == [f"the TLS handshake {cause}"]
+
+
+async def test_an_expired_certificate_is_reported_as_such(tmp_path, monkeypatch):
+    monkeypatch.setattr("covey.mqtt.tls._VALIDITY", timedelta(hours=-1))
+    expired = await asyncio.to_thread(own_certificate, str(tmp_path))
+
+    def connect(port):
+        with socket.create_connection(("127.0.0.1", port)) as connection:
+            client_context(expired[0], None, None).wrap_socket(connection, server_hostname="localhost")
+
+    async with echo_server(expired) as (port, failures):
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await asyncio.to_thread(connect, port)
+        await until(lambda: failures)
+    assert "has expired; restart" in failures[0]
 
 
 async def test_a_handshake_beyond_its_budget_is_aborted(files):

@@ -236,6 +236,8 @@ class TlsLayer(asyncio.Protocol):
 
 def _explain(error: ssl.SSLError) -> str:
     reason = getattr(error, "reason", None) or "UNKNOWN_ERROR"
+    if "CERTIFICATE_EXPIRED" in reason:
+        return "by the client's clock, this machine's certificate has expired; restart this command after a renewal"
     if "UNKNOWN_CA" in reason or "CERTIFICATE" in reason:
         return "the client does not accept this machine's certificate; check its CA file and the host name it uses"
     if reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"):
