@@ -43,7 +43,7 @@ class PageConnections:
             )
         origin = request.headers.get("Origin", "").lower()
         if origin not in self._origins and _is_cross_site(request, authority):
-            raise web.HTTPForbidden(text="Cross-site requests are not allowed.\n")
+            raise web.HTTPForbidden(text="Cross-site requests are not allowed; see --allow-origin.\n")
         return await handler(request)
 
     async def _is_ours(self, authority: str) -> bool:
