@@ -121,6 +121,7 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     elif options.seeds:
         hub_port = SEED_PORT
     needs = PortNeeds(options.ports, uses_multicast=options.multicast is not False, seed_port=hub_port)
+    options = replace(options, gossip_bind=None)  # The seed that is being examined may hold that port.
     host = await asyncio.to_thread(inspect_host, options.interfaces, needs)
     own, localhost = await asyncio.gather(look_up(host.host_name), look_up("localhost"))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)

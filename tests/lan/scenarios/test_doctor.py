@@ -429,6 +429,20 @@ async def test_working_and_missing_seeds(lan: LanFactory) -> None:
     found.says("seed", "fault", f"there is no seed or hub at {second.name}:5999", "--gossip-bind")
 
 
+async def test_the_firewall_of_a_running_seed(lan: LanFactory, tmp_path: Path) -> None:
+    (host,) = lan(1).hosts
+    member = CertificateAuthority(tmp_path).member("seed")
+    options = ("--gossip-bind", "tcp://*:5670", "--mesh", "lab", "--authority", member.directory)
+    seed = await host.start([*COVEY, "agent", "--json", *options])
+    await seed.read_json(event="started")
+    host.shell(
+        "nft add table inet own\n"
+        "nft 'add chain inet own input { type filter hook input priority 0; }'\n"
+        "nft add rule inet own input tcp dport 5670 drop"
+    )
+    (await doctor(host, *options)).says("firewall", "warning", "tcp dport 5670 accept")
+
+
 async def test_a_seed_that_is_not_a_member(lan: LanFactory, tmp_path: Path) -> None:
     first, second = lan(2).hosts
     node = await second.start([*COVEY, "agent", "--json", "--gossip-bind", "tcp://*:5670"])
