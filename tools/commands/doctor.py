@@ -130,10 +130,13 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     else:
         findings = diagnose_host(host)
         heard = 0
+    seed_answers = False
     if places := (*options.seeds, *options.gossip_connect):
         from covey.tools.doctor.servers import check_hubs
 
-        findings += await check_hubs(places)
+        hub_findings = await check_hubs(places)
+        seed_answers = any(finding.verdict is Verdict.OK for finding in hub_findings)
+        findings += hub_findings
     needs_node = ours.has_keys or places
     if worst(ours.membership) is Verdict.FAULT or not needs_node:
         findings += ours.membership
@@ -141,7 +144,7 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
             findings += await _check_size(options, host)
     else:
         addresses = frozenset(candidate.interface.address for candidate in host.candidates)
-        findings += await _check_as_member(options, ours, host, wait, addresses if places else None)
+        findings += await _check_as_member(options, ours, host, wait, addresses if seed_answers else None)
     if options.etcd is not None:
         from covey.tools.doctor.servers import check_etcd
 
@@ -165,7 +168,7 @@ async def _check_as_member(
     """Join the mesh; report whether its members answer, which nodes are unreachable, and how seeds see this host.
 
     Args:
-        own: the addresses of this host; None without seeds.
+        own: the addresses of this host; None if no seed answers.
     """
     from covey import timeouts
     from covey.endpoint import parse_tcp

@@ -452,6 +452,13 @@ async def test_a_seed_that_is_not_a_member(lan: LanFactory, tmp_path: Path) -> N
     found.says("seed", "warning", "no seed relays", "join this mesh")
 
 
+async def test_a_missing_seed_is_not_said_to_be_in_another_mesh(lan: LanFactory) -> None:
+    first, second = lan(2).hosts
+    found = await doctor(first, "--seed", second.name)
+    found.says("seed", "fault", "there is no seed or hub")
+    assert "another mesh" not in str(found.findings)
+
+
 async def test_ports_of_nodes_that_a_firewall_drops(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     await answering(second)
