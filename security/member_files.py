@@ -236,8 +236,10 @@ def _access_advice(folder: str) -> str:
         status = os.stat(folder)
         user = user_name(own_uid())
         if is_shared_folder(status) and status.st_gid != 0:
-            command = shell_command("sudo", "usermod", "-aG", group_name(status.st_gid), user)
-            return f"only its group may use this membership: {command}, then log in again"
+            group = group_name(status.st_gid)
+            command = shell_command("sudo", "usermod", "-aG", group, user)
+            setting = f"SupplementaryGroups={group}"
+            return f"only its group may use this membership: {command}, then log in again; in a unit, set {setting}"
         if status.st_uid != own_uid():
             return (
                 f"this membership belongs to user {user_name(status.st_uid)}; to share one with user {user}: "

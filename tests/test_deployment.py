@@ -50,7 +50,8 @@ def test_the_program_uses_the_machines_membership_and_stops_as_its_unit_expects(
     unit = FILES["/etc/systemd/system/thermometer.service"]
     monkeypatch.setenv(*setting(unit, "Environment").split("="))
     command = [sys.executable, "-c", FILES[shlex.split(setting(unit, "ExecStart"))[-1]]]
-    assert "has not joined" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert re.search("has not joined.*--system", refused.stderr)
     covey.Secret.generate().save(f"{make_folder('covey', system_store())}/secret")
     with covey.Node() as node, node.subscribe("temp/") as readings, subprocess.Popen(command) as program:
         try:

@@ -101,7 +101,7 @@ def _require_membership(mesh: str, mode: str, option: str) -> None:
     if modes:
         reason = f"the membership of {mesh!r} has the security mode {modes[0]}, not {mode}"
         raise KeyFileError(path, reason, "omit --trust, COVEY_TRUST and trust=")
-    advice = f"run `covey join CODE`, or give {option}"
+    advice = f"run `covey join CODE` (for a system service, with sudo and --system), or give {option}"
     if others := member_files.membership_advice(mesh):
         advice = f"{others}; otherwise {advice}"
     raise KeyFileError(path, f"this account has not joined the mesh {mesh!r}", advice)

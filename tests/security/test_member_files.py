@@ -67,7 +67,7 @@ def test_only_the_group_uses_the_machines_membership(machine):
         with context:
             assert used() == SECRETS["machine"]
     with machine.user(BOB):
-        with pytest.raises(KeyFileError, match="usermod -aG covey bob"):
+        with pytest.raises(KeyFileError, match=r"usermod -aG covey bob.*SupplementaryGroups=covey"):
             used()
         assert used(mode="open") is None
         assert stored_modes("other") == ()
