@@ -341,6 +341,10 @@ class AuthorityTrust(KeyTrust):
                 _log.warning("%s; covey continues with the files that it read before", error)
             return
         self._read_error = ""
+        known_keys = {self._registry.authority, *self._documents.authority_keys}
+        if known_keys.isdisjoint(documents.authority_keys):
+            self._warn_other_authority(documents)
+            return
         self._renew(documents, listener)
         self._add_secret(documents.secret, listener)
         # Apply the new certificate before the list is sent to others.
@@ -356,6 +360,10 @@ class AuthorityTrust(KeyTrust):
             listener.list_changed()
         elif found != self._registry.revocations:
             self._restore_list(found)
+
+    def _warn_other_authority(self, documents: MemberDocuments) -> None:
+        text = "%s is now from another authority; restart the node"
+        self._warn_once(documents.authority, text, self._authority.directory)
 
     def _restore_list(self, found: RevocationList) -> None:
         """Restore the current list to this node's directory, from which it is loaded after a restart."""
@@ -392,7 +400,7 @@ class AuthorityTrust(KeyTrust):
         if renewed == self.certificate:
             return
         if self._registry.authority not in (documents.authority, documents.membership.authority):
-            _log.warning("%s is now from another authority; restart the node", self._authority.directory)
+            self._warn_other_authority(documents)
             return
         now = self._now()
         found = self._registry.verify_certificate(renewed.encode(), self.keys.public_bytes, now)

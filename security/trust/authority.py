@@ -68,6 +68,7 @@ GUEST_SUFFIX: Final = ".guest"
 MAX_GUESTS: Final = 1024
 _MAX_FILE_SIZE = 2 * MAX_REVOCATIONS + 65_536
 _REPLACED = "a list that was signed with a key that the authority has replaced"
+_NOT_SIGNED = "a list that this authority did not sign"
 
 
 class MemberDocuments(Value):
@@ -87,6 +88,11 @@ class MemberDocuments(Value):
     def authority(self) -> bytes:
         """The authority's current public key."""
         return self.membership.authority if self.rotation is None else self.rotation.keys[-1]
+
+    @property
+    def authority_keys(self) -> Sequence[bytes]:
+        """All public keys that the authority is known to have had."""
+        return _keys(self.membership, self.rotation)
 
 
 class Authority:
@@ -231,8 +237,10 @@ class Authority:
                         current is not None and current.number > RevocationList.decode(data).number
                     )
                 except KeyFileError as error:
-                    # A list from a replaced key is obsolete. Other errors leave nothing to compare it with.
-                    is_superseded = error.reason == _REPLACED
+                    # A list from a replaced key is obsolete. So is one from the authority of a membership that
+                    # has been replaced, and it would keep the new member from starting.
+                    has_left = not os.path.lexists(os.path.join(self.directory, MEMBERSHIP_FILE))
+                    is_superseded = has_left or error.reason in (_REPLACED, _NOT_SIGNED)
                 if is_superseded:
                     return  # Another program has just stored a newer one, which we will read soon.
                 write_key_file(path, text, secret=False, overwrite=True)
@@ -350,7 +358,7 @@ def _signed_list(path: str, text: str, mesh: str, keys: Sequence[bytes]) -> Revo
     except ProtocolError as error:
         raise KeyFileError(path, f"{error}; copy the authority's list here again") from error
     if found.mesh != mesh or not any(found.is_issued_by(key) for key in reversed(keys)):
-        raise KeyFileError(path, "a list that this authority did not sign")
+        raise KeyFileError(path, _NOT_SIGNED)
     return found
 
 

@@ -17,9 +17,11 @@ from covey.mesh.peer import Timings
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.key_file import STATE_VARIABLE
 from covey.security.member_files import system_store
-from covey.security.trust.authority import Authority
+from covey.security.trust.authority import MEMBERSHIP_FILE, Authority, remember_authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
+from covey.security.trust.membership import MEMBERSHIP_TITLE
+from covey.security.trust.signing import enarmor
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
@@ -103,6 +105,21 @@ def test_an_older_list_does_not_overwrite_a_newer_one(ca: CertificateAuthority) 
     robot.save_revocations(newer)
     robot.save_revocations(older)
     assert robot.read().revocations.number == 2
+
+
+async def test_a_running_node_leaves_the_membership_of_a_new_authority_alone(ca, tmp_path, caplog):
+    robot = ca.member("robot")
+    trust = AuthorityTrust(robot, "lab")
+    other = CertificateAuthority(tmp_path / "other")
+    certificate = replace(trust.certificate, signature=b"")
+    folder = Path(robot.directory)
+    (folder / MEMBERSHIP_FILE).write_text(enarmor(MEMBERSHIP_TITLE, other.issuer.issue(certificate)))
+    remember_authority(robot.directory, other.issuer.public_key)
+
+    assert trust.apply_list(ca.revoke(ca.member("stolen")))
+    await run_until(trust, lambda _: "restart the node" in caplog.text)
+    assert Authority(folder).papers.revocations.is_issued_by(other.issuer.public_key)
+    assert "covey authority merge" not in caplog.text
 
 
 def test_a_list_of_an_old_key_never_replaces_one_of_the_new_key(ca: CertificateAuthority) -> None:
