@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from typing import Any, ClassVar
 
 from covey.errors import KeyFileError, ProtocolError
+from covey.security.key_file import write_key_file
 from covey.system.files import sync_file
 from covey.values import Value
 
@@ -135,9 +136,11 @@ class Journal:
         previous = self.signatures[-1] if self.signatures else _INITIAL_SIGNATURE
         signature = signer.sign(_PURPOSE, previous + text)
         line = text + b"\t" + signature.hex().encode("ascii") + b"\n"
-        flags = os.O_WRONLY | os.O_CREAT
+        if not os.path.lexists(self.path):
+            # Under sudo, this gives the file to the owner of the folder, like the authority's other files.
+            write_key_file(self.path, "", secret=True, overwrite=False)
         try:
-            with open(os.open(self.path, flags, 0o600), "wb", buffering=0) as file:
+            with open(os.open(self.path, os.O_WRONLY), "wb", buffering=0) as file:
                 file.truncate(self._size)
                 file.seek(self._size)
                 try:
