@@ -330,8 +330,14 @@ class Issuer:
                 if certificate.not_before <= previous.not_before:
                     # The newer certificate must start later, regardless of our clock.
                     begins = previous.not_before + 1
-                    end = max(begins, certificate.not_after)
-                    certificate = replace(certificate, not_before=begins, not_after=end)
+                    if certificate.not_after < begins:
+                        # It would never be valid, and would still withdraw the one in use.
+                        raise OptionError(
+                            "valid",
+                            f"the certificate would end before the previous one of {previous.name} began; correct "
+                            "this machine's clock. If it is right, the member needs new keys",
+                        )
+                    certificate = replace(certificate, not_before=begins)
             signed = certificate.signed(self._signer)
             earlier = [] if previous is None else self._certificates()
             same_key = [other for other in earlier if other.curve_key == signed.curve_key]

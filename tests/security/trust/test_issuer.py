@@ -18,6 +18,7 @@ from covey.security.trust.membership import Membership
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import Signer
+from tests.accounts import root  # noqa: F401
 from tests.marks import not_on_windows
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
 
@@ -135,3 +136,21 @@ def test_a_name_resembling_another_members_fingerprint_selects_the_named_member(
         issuer.issue(certificate_for(keys_of(number), name=name))
     for wanted, meant in ((digits[:4], digits[:4]), (digits, "thermo-1"), (digits[:9], "thermo-1")):
         assert [member.name for member in issuer.find(wanted)] == [meant]
+
+
+def test_a_clock_that_is_far_behind_does_not_withdraw_a_valid_certificate(tmp_path: Path) -> None:
+    issuer = create_authority(tmp_path)
+    current = issuer.certify(certificate_for(KEYS))
+    with pytest.raises(OptionError, match="clock"):
+        issuer.certify(replace(current, serial=b"another-", not_before=0, not_after=86_400))
+    assert issuer.members() == [current]
+    assert issuer.revocations().number == 0
+
+
+@pytest.mark.usefixtures("root")
+def test_a_journal_that_is_created_under_sudo_belongs_to_the_folders_owner(tmp_path, monkeypatch):
+    issuer = create_authority(tmp_path)
+    os.chown(tmp_path / "authority", 1234, 1234)
+    monkeypatch.setenv("SUDO_UID", "1234")
+    issuer.certify(certificate_for(KEYS))
+    assert (tmp_path / "authority" / "journal").stat().st_uid == 1234
