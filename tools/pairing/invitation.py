@@ -23,6 +23,8 @@ from .seeds import NumberTaken, SeedRefused, SeedRendezvous
 
 SERVICE_TYPE = "_covey-join._tcp"
 """Announced by mDNS, under the code's number."""
+EXCHANGE_TIMEOUT = 60.0
+"""Seconds that either side allows for the exchange, during which the new machine may prompt for a passphrase."""
 _SEED_RETRY_DELAY = 2.0
 """Seconds until a seed is asked again after its connection broke."""
 _MAX_CONNECTIONS = 8
@@ -47,13 +49,14 @@ class Invitation:
         interfaces: names or addresses; empty for all suitable ones.
         welcome: called with the channel and its first message; sends the membership and returns the machine's name.
         rendezvous_points: seeds through which machines outside the local network can reach this one.
-        timeout: seconds for a connection to present its code, and again to complete the exchange.
+        timeout: seconds for a connection to present its code.
         port: the TCP port to listen on, or its range; 0 for one of the ports that nodes use.
 
     Attributes:
         code: valid after entering, like `port` and `refusals`.
         refusals: the error for each seed that does not relay the invitation.
         is_used: whether a machine has presented a code, right or wrong.
+        exchange_timeout: seconds for a machine with the right code to complete the exchange.
     """
 
     def __init__(
@@ -65,6 +68,7 @@ class Invitation:
         port: int | PortRange = 0,
     ) -> None:
         self.timeout = timeout
+        self.exchange_timeout = EXCHANGE_TIMEOUT
         self.code = Code.new()
         self.port = 0
         if isinstance(port, PortRange):
@@ -185,7 +189,7 @@ class Invitation:
                 f"someone {channel.origin} tried a wrong code, so this one is no longer valid"
             ) from None
         try:
-            async with timers.timeout(self.timeout):
+            async with timers.timeout(self.exchange_timeout):
                 return await self._welcome(channel, first)
         except TimeoutError as error:
             raise Unconfirmed("it stopped responding") from error

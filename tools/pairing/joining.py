@@ -13,12 +13,11 @@ from covey.errors import CoveyError
 
 from .channel import PairingChannel
 from .code import Code
-from .invitation import SERVICE_TYPE
+from .invitation import EXCHANGE_TIMEOUT, SERVICE_TYPE
 from .seeds import join_at
 
 _CONNECT_TIMEOUT = 2.0
 """Connect timeout in seconds for each of the inviting machine's addresses."""
-_EXCHANGE_TIMEOUT = 60.0
 
 
 class InviterUnreachable(CoveyError):
@@ -46,7 +45,7 @@ async def connected(
     else:
         reader, writer = await _find_inviter(code.number, interfaces, timeout)
     try:
-        async with timers.timeout(_EXCHANGE_TIMEOUT):
+        async with timers.timeout(EXCHANGE_TIMEOUT):
             yield await _handshake(reader, writer, code)
     except TimeoutError:
         raise InviterUnreachable("the inviting machine stopped responding; see its output") from None
