@@ -164,7 +164,7 @@ def command(
         else:
             secret = _load_secret(secret_file, mesh, store)
         offer = replace(offer, secret=secret.text())
-    rendezvous_points = _rendezvous_points(offer)
+    rendezvous_points = _rendezvous_points(offer, approval)
     return run_interruptible(
         lambda: _invite(
             offer, approval, interfaces, port or read_ports(ports), rendezvous_points, as_json=as_json
@@ -290,12 +290,18 @@ class _Approval:
     """Certifies the new machine with an authority's key."""
 
     def __init__(self, folder: str, passphrases: Passphrases, options: dict[str, Any]) -> None:
-        self._open = functools.partial(opened_authority, folder, functools.cache(passphrases))
+        self._source = passphrases
+        self._passphrases = functools.cache(passphrases)
+        self._open = functools.partial(opened_authority, folder, self.passphrase)
         self._options = options
         self.name: str | None = None
         """The name in the certificate, once it has been issued. It can differ from the one in the greeting."""
         with self._open() as issuer:  # Asks for the passphrase before a machine is waiting.
             self.mesh = issuer.mesh
+
+    def passphrase(self, path: str) -> bytes:
+        """Return the passphrase of a key file. It is asked for once per file, and a pipe is read only once."""
+        return self._passphrases("" if self._source.is_given else path)
 
     def __call__(self, request: JoinRequest) -> str:
         """Issue a certificate, and return the text of the membership."""
@@ -312,15 +318,18 @@ class _Approval:
         return text
 
 
-def _rendezvous_points(offer: SecretOffer) -> list[SeedRendezvous]:
+def _rendezvous_points(offer: SecretOffer, approval: _Approval | None) -> list[SeedRendezvous]:
     """Return a rendezvous point for each seed; seeds accept invitations only from members."""
     if not offer.seeds:
         return []
     if offer.secret:
         _, trust = chosen_mode(offer.mesh, Secret.read(offer.secret, "the secret"), None)
     elif "authority" in stored_modes(offer.mesh):
-        choice = read_trust(offer.mesh, {"mode": "authority"}).choice(offer.mesh)
-        _, trust = chosen_mode(offer.mesh, None, choice)
+        options = read_trust(offer.mesh, {"mode": "authority"})
+        # COVEY_PASSPHRASE_FILE comes first, so that this account's keys can have a passphrase of their own.
+        if options.passphrase is None and approval is not None:
+            options = replace(options, passphrase=approval.passphrase)
+        _, trust = chosen_mode(offer.mesh, None, options.choice(offer.mesh))
     else:
         write_notice(
             f"the code works only on this LAN: seeds serve members, and this account has not joined {offer.mesh}"

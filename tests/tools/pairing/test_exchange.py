@@ -12,6 +12,7 @@ import pytest
 
 from covey.errors import CoveyError, ProtocolError, ResourceError
 from covey.security.member_files import config_folder, make_folder, secret_path, seeds_of, stored_modes
+from covey.security.passphrase import Cost
 from covey.security.secret import Secret, Successor
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
@@ -80,7 +81,7 @@ def authority(folder, mesh="lab"):
 async def test_the_owner_learns_who_has_the_secret_without_a_confirmation(pair, capsys, ending):
     async def onlooker(line):
         if ending == "silence":
-            line.invitation.timeout = 0.05
+            line.invitation.exchange_timeout = 0.05
         await line.send(b"onlooker")
         await line.receive()
         if ending == "invalid":
@@ -110,6 +111,39 @@ async def test_the_certified_name_and_its_namesakes_are_reported(pair, tmp_path,
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize("has_own_passphrase", [False, True])
+def test_a_member_with_locked_keys_invites_through_a_seed(tmp_path, monkeypatch, has_own_passphrase):
+    monkeypatch.chdir(tmp_path)
+    own = "battery staple" if has_own_passphrase else "correct horse"
+    for name, text in (("owner", "correct horse"), ("member", own)):
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o600)
+    Issuer.create("lab.authority", "lab", b"correct horse", Cost(1, 8))
+    request = os.path.join(make_folder("lab"), "request")
+    assert run(["join", "request", "--mesh", "lab", "--passphrase-file", "member"]) == 0
+    assert run(["join", "approve", request, "--yes", "-o", "granted", "--passphrase-file", "owner"]) == 0
+    assert run(["join", "accept", "granted"]) == 0
+    if has_own_passphrase:
+        monkeypatch.setenv("COVEY_PASSPHRASE_FILE", "member")
+
+    # Like a pipe, a descriptor yields its passphrase only once.
+    with open("owner", "rb") as file:
+        approval = invite._Approval("lab.authority", Passphrases(descriptor=file.fileno()), {})
+        (point,) = invite._rendezvous_points(SecretOffer("lab", ("127.0.0.1",)), approval)
+    assert point.seed == "127.0.0.1"
+
+
+async def test_a_machine_with_the_code_has_time_to_type_its_passphrase(pair):
+    async def slow(line):
+        line.invitation.timeout = 0.01
+        await line.send(b"cellar")
+        await line.receive()
+        await asyncio.sleep(0.1)
+        await line.send(b"stored")
+
+    assert await pair(SecretOffer("lab", (), THEIRS.text()), slow) == [0, None]
+
+
 async def test_a_machine_with_locked_keys_joins_without_a_prompt(pair, tmp_path):
     approval = await asyncio.to_thread(authority, tmp_path / "authority")
     file = tmp_path / "passphrase"
