@@ -11,6 +11,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
+from covey import timeouts
 from covey.security.curve.keys import load_public_key
 from covey.security.member_files import member_folder
 from covey.security.trust.authority import GUEST_SUFFIX, MEMBERSHIP_FILE
@@ -434,6 +435,10 @@ def publish(file: str, options: MeshOptions, wait: float, *, as_json: bool) -> i
 
     async def publish_list() -> int:
         async with node:
+            if isinstance(wait, timeouts.Default):
+                # Behind NAT, the first connection alone can take that long.
+                await nodes.wait_until_complete(node, wait)
+                await nodes.wait_for_slow_link(node)
             await asyncio.sleep(wait)
             recipients.extend(sorted(peer.name for peer in node.peers()))
         return 0 if recipients else 1

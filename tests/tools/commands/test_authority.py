@@ -8,6 +8,7 @@ import shlex
 import shutil
 import time
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -217,6 +218,16 @@ def test_a_list_that_reaches_nobody_is_reported(covey: Covey, lab: Path, loopbac
     options = ["--authority", "m", "--mesh", "lab", "--interface", loopback, "--wait", "0.1"]
     done = covey("authority", "publish", str(lab / "revocations"), *options, status=1)
     assert "no member was reached" in done.errors
+
+
+@pytest.mark.integration
+def test_publishing_looks_for_members_before_its_wait_begins(covey, lab, loopback, monkeypatch) -> None:
+    join(covey, "m")
+    covey("authority", "confirm")
+    monkeypatch.setattr("covey.tools.nodes.wait_until_complete", search := AsyncMock())
+    options = ["--authority", "m", "--mesh", "lab", "--interface", loopback]
+    covey("authority", "publish", str(lab / "revocations"), *options, status=1)
+    search.assert_awaited_once()
 
 
 def test_admitting_a_client_again_says_how_to_end_its_earlier_password(covey: Covey, lab: Path) -> None:
