@@ -104,6 +104,24 @@ def test_a_callback_may_use_the_node_and_needs_no_reference(pair):
     assert b.subscribe("pong").next(timeout=60).value == 2
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_callback_that_calls_exit_is_reported_and_goes_on(pair, caplog, is_async):
+    done = threading.Event()
+
+    def handle(message):
+        if message.value == "quit":
+            sys.exit()
+        done.set()
+
+    async def handle_async(message):
+        handle(message)
+
+    with pair[0].subscribe("t", own=True).on_message(handle_async if is_async else handle):
+        pair[0].publish_many("t", ["quit", "next"])
+        assert done.wait(20)
+    blocking_until(lambda: "cannot end the program" in caplog.text)
+
+
 def test_a_timeout_of_the_source_keeps_its_text(pair):
     def source():
         raise TimeoutError("the database is slow")

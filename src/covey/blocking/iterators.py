@@ -128,8 +128,15 @@ class IteratorReader:
                 try:
                     self._deliver(self.read(None), callback)
                 except (KeyboardInterrupt, SystemExit) as error:
-                    if not greenlets.forward_interruption(error):
+                    if greenlets.forward_interruption(error):
+                        continue
+                    if not self._program.is_usable:  # The program is ending.
                         raise
+                    # The subscription is still open, so publishers would wait for a thread that has ended.
+                    _log.exception(
+                        "the callback for %r cannot end the program; set an event that the main thread waits for",
+                        self._source.pattern,
+                    )
 
     def _deliver(self, message: Any, callback: Callable[[Any], object]) -> None:
         try:
