@@ -81,6 +81,8 @@ class NodeEntries:
         """Addresses that have worked. If they stop answering, their ports are down, not hidden."""
         self._listed_at: dict[tuple[str, str, int], str] = {}
         """The address of each port that had one at the last update."""
+        self._addresses_when_usable: tuple[str, ...] = ()
+        """The addresses that the node stated when one of its own was last usable."""
 
     def read_details(self, text: str) -> None:
         """Set `details` from their encoded form."""
@@ -123,9 +125,12 @@ class NodeEntries:
             # Without a usable address, the port is hidden, unless one has worked before or could not be tested.
             key = offered.name, offered.address, offered.port
             addresses = choice.addresses
+            if addresses and self.details is not None and not offered.address:
+                self._addresses_when_usable = self.details.addresses
             if not addresses:
                 addresses = tuple(host for host in hosts if host in self._once_used)[:1]
-                addresses = addresses or self._lost_address(key)
+                lost = () if addresses else self._lost_address(key)
+                addresses = addresses or lost
                 # Behind a firewall, only a port that is up can show that its address works.
                 can_be_probed = offered.is_up or self.route.port
                 is_conclusive = can_be_probed or choice.reason == BEHIND_NAT
@@ -134,7 +139,7 @@ class NodeEntries:
                     reason = choice.reason
                 elif state == "up":
                     state = "down"
-                    reason = choice.reason
+                    reason = f"its machine no longer has {lost[0]}" if lost else choice.reason
             used.update(addresses)
             if addresses and offered.port:
                 listed_at[key] = addresses[0]
@@ -159,15 +164,18 @@ class NodeEntries:
         return instances
 
     def _lost_address(self, key: tuple[str, str, int]) -> tuple[str, ...]:
-        """Return the last address of a port if its machine is on this link, but no longer has that address.
+        """Return the last address of a port if its machine has lost that address, but has not moved elsewhere.
 
-        A machine whose DHCP lease has ended stays in the mesh by its link-local address. If its ports were hidden,
-        monitoring would drop them without an alert.
+        A machine stays in the mesh by its link-local address when its DHCP lease ends, and through its seed when its
+        VPN stops. If its ports were hidden, monitoring would drop them without an alert.
         """
         former = self._listed_at.get(key)
-        if former is None or self.details is None or not self.route.is_on_link:
+        if former is None or self.details is None or former in self.details.hosts:
             return ()
-        return () if former in self.details.hosts else (former,)
+        # IPv6 addresses are renewed every day, so only a new IPv4 address shows another network.
+        gained = set(self.details.addresses).difference(self._addresses_when_usable)
+        has_moved = not self.route.is_on_link and any(":" not in address for address in gained)
+        return () if has_moved else (former,)
 
     def _choose_all(
         self, peer: Peer, offers: list[tuple[str, wire.OfferedPort]], networks: Networks
