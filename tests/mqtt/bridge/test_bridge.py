@@ -773,6 +773,18 @@ def test_the_oldest_bridge_is_active_or_next_to_an_earlier_release_the_smallest_
         assert active.uuid == expected
 
 
+@pytest.mark.parametrize("resolved", [[], ["1.2.3.4"]], ids=["before DNS", "public address"])
+def test_a_bridge_on_the_machine_of_the_broker_has_a_spare_that_knows_only_the_name(resolved, monkeypatch):
+    def route(addresses):
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_: [((address, 0),) for address in addresses])
+        return BridgeRoute(BrokerAddress("broker.example.org", 1883), ["#"], [""])
+
+    local = route(["127.0.1.1"])
+    spare = route(resolved)
+    assert local.is_served_by(Peer(UUID(int=1), "", "", spare.headers))
+    assert spare.is_served_by(Peer(UUID(int=2), "", "", local.headers))
+
+
 async def test_a_bridge_that_stops_counts_its_backlog(cable, bridges, robot, monkeypatch, caplog):
     monkeypatch.setattr(bridge_module, "_HOLD_TIME", 600)
     bridge = await bridges(cable.address, outward=("robot/", "robot/count"))

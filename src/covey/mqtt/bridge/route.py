@@ -183,8 +183,9 @@ def _locate(host: str) -> tuple[str, tuple[str, ...]]:
     own = {interface.address for interface in interface_addresses()}
     is_local = any(address in own or ip_address(address).is_loopback for address in addresses)
     if is_local:
-        # Bridges on other machines know the broker by one of this machine's names or addresses.
-        names = [socket.gethostname().lower(), f"{socket.gethostname().lower()}.local"]
+        # Bridges on other machines know the broker by one of this machine's names or addresses. One that could not
+        # resolve the host at its start, or got only a public address, knows nothing but the host.
+        names = [host, socket.gethostname().lower(), f"{socket.gethostname().lower()}.local"]
         names += sorted(ip for ip in own if not ip_address(ip).is_loopback)
         return machine_id(), tuple(names[:_MAX_NAMES])
     private = sorted(address for address in addresses if not ip_address(address).is_global)
