@@ -322,6 +322,22 @@ async def test_a_stream_that_is_not_read_is_disconnected(http, monkeypatch):
 
 
 @pytest.mark.integration
+async def test_streams_of_vanished_readers_time_out_only_when_others_are_refused(http, monkeypatch):
+    timeouts = []
+    monkeypatch.setattr(api, "set_user_timeout", lambda _, milliseconds: timeouts.append(milliseconds))
+    monkeypatch.setattr(api, "MAX_STREAMS", 2)
+    headers = {"Accept": "text/event-stream"}
+    async with (
+        http() as (session, _, _),
+        session.get("/topics/t", headers=headers),
+        session.get("/topics/t", headers=headers),
+    ):
+        assert timeouts == []
+        assert await status_of(session.get("/topics/u", headers=headers)) == 503
+        assert timeouts == [30_000, 30_000]
+
+
+@pytest.mark.integration
 async def test_a_slow_stream_drops_its_oldest_messages_and_says_so(http, monkeypatch):
     monkeypatch.setattr(api, "MAX_BACKLOG_BYTES", 0)
     monkeypatch.setattr(api, "_MIN_BACKLOG_BYTES", 100_000)

@@ -30,6 +30,7 @@ from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.codec import EncodingName
 from covey.mesh.values.json_values import to_payload, value_payload
 from covey.security.sodium import AeadKey
+from covey.system.sockets import set_user_timeout
 
 from ..exchange.ingress import NO_TOPIC
 from ..exchange.services import CALL_TIMEOUT, for_client
@@ -124,7 +125,7 @@ class WebApi:
         self._streams: list[Inbox[Any]] = []
         """The subscriptions of the event streams that have taken their kept values."""
         self._requests = 0
-        self._stream_count = 0
+        self._stream_requests: list[web.Request] = []
         self._body_bytes = 0
         self._warnings: set[str] = set()
 
@@ -307,7 +308,7 @@ class WebApi:
     ) -> web.StreamResponse:
         """Send the items of a call as server-sent events, and then its error if it fails."""
         service = request.match_info["name"]
-        with self._counting_stream():
+        with self._counting_stream(request):
             async with _Output(request, _EVENTS) as output:
                 while item is not _END:
                     event = item_json(item)
@@ -322,14 +323,16 @@ class WebApi:
         return output.response
 
     @contextmanager
-    def _counting_stream(self) -> Iterator[None]:
-        if self._stream_count >= MAX_STREAMS:
+    def _counting_stream(self, request: web.Request) -> Iterator[None]:
+        if len(self._stream_requests) >= MAX_STREAMS:
+            for other in self._stream_requests:
+                _close_when_unreachable(other)
             raise _busy(f"There are {MAX_STREAMS} event streams already.")
-        self._stream_count += 1
+        self._stream_requests.append(request)
         try:
             yield
         finally:
-            self._stream_count -= 1
+            self._stream_requests = [other for other in self._stream_requests if other is not request]
 
     @asynccontextmanager
     async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
@@ -449,7 +452,7 @@ class WebApi:
                     reported = lost
             await output.flush()
 
-        with self._counting_stream():
+        with self._counting_stream(request):
             async with AsyncExitStack() as stack:
                 batch = await self._open_stream(messages, stack)
                 with self._holding(size_of(batch)):
@@ -561,6 +564,18 @@ async def _next_item(items: AsyncIterator[object], output: _Output) -> object:
             await output.add(_COMMENT)
         await output.flush()
         patience = _HEARTBEAT
+
+
+def _close_when_unreachable(request: web.Request) -> None:
+    """Make the system close a stream whose client has acknowledged nothing for `_IO_TIMEOUT`.
+
+    TCP itself tries for about 15 minutes. That lets a stream outlast an outage, so it is cut short only when another
+    client needs the place.
+    """
+    sock = request.get_extra_info("socket")
+    if sock is not None:
+        with suppress(OSError):  # The connection has just ended.
+            set_user_timeout(sock, int(1000 * _IO_TIMEOUT))
 
 
 async def _answer_preflight(request: web.Request) -> web.StreamResponse:
