@@ -9,6 +9,8 @@ import pytest
 
 import covey
 from covey.mesh.topics.inbox import Inbox
+from covey.mesh.topics.message import fields_for
+from covey.mesh.topics.properties import DELETED, Attributes
 from covey.mesh.topics.subscription import Subscription
 from covey.recording.clock import steady_time
 from covey.recording.recorder import Recorder, RingBuffer
@@ -28,6 +30,18 @@ async def test_buffered_messages_follow_the_kept_values(tmp_path: Path) -> None:
         ("map", 1, True),
         ("pose", 2, False),
     ]
+
+
+async def test_a_file_starts_with_the_kept_values_from_before_the_buffer(tmp_path: Path) -> None:
+    recent = RingBuffer(60, 1 << 20)
+    now = steady_time()
+    deletion = fields_for(Attributes(keep=True, properties={DELETED: "1"}))
+    recent.put([message("target", 1, keep=True), message("alarm", 1, kept=True)], now - 99 * 10**9)
+    recent.put([message("target", 2, keep=True), message("alarm", b"", **deletion)], now - 90 * 10**9)
+    recent.put([message("target", 3, keep=True)], now)
+    writer = await recent.save(tmp_path / "run.mcap", [], print)
+    read = [(one.topic, one.value, one.kept) async for one in covey.open_recording(*writer.paths)]
+    assert read == [("target", 2, True), ("target", 3, False)]
 
 
 async def test_buffered_messages_survive_a_clock_change(

@@ -110,8 +110,8 @@ class RingBuffer:
         self._span = int(seconds * 1e9)
         self._limit = limit
         self._batches: deque[tuple[int, Sequence[TopicMessage[Any]], int]] = deque()
-        self._kept: dict[tuple[str, int], TopicMessage[Any]] = {}
-        """The latest kept value that has left the buffer, for each topic and sender."""
+        self._kept: dict[str, TopicMessage[Any]] = {}
+        """The latest kept value that has left the buffer, for each topic."""
 
     def put(self, messages: Sequence[TopicMessage[Any]], received: int) -> None:
         """Add messages, and remove those that are too old."""
@@ -136,9 +136,18 @@ class RingBuffer:
             self.size -= size
             self.messages -= len(messages)
             for message in messages:
-                key = (message.topic, message.sender.uuid.int)
-                if message.kept or key in self._kept:
-                    self._kept[key] = message
+                if message.keep or message.kept or self._replaces_kept(message):
+                    self._remember(message)
+
+    def _replaces_kept(self, message: TopicMessage[Any]) -> bool:
+        previous = self._kept.get(message.topic)
+        return previous is not None and previous.sender.uuid == message.sender.uuid
+
+    def _remember(self, message: TopicMessage[Any]) -> None:
+        if message.deleted:
+            self._kept.pop(message.topic, None)
+        else:
+            self._kept[message.topic] = message
 
     async def save(
         self, path: Path, kept: Iterable[TopicMessage[Any]], notice: Callable[[str], None]
@@ -158,7 +167,7 @@ class RingBuffer:
         shift = time.time_ns() - now  # The system clock may have changed since the program started.
         self.trim(now)
         batches = [(received, messages) for received, messages, _ in self._batches]
-        older = self._kept.copy()
+        older = {(topic, message.sender.uuid.int): message for topic, message in self._kept.items()}
 
         def write() -> RecordingWriter:
             current = {
@@ -175,6 +184,7 @@ class RingBuffer:
             try:
                 if first:
                     values = [replace(message, kept=True, missed=0) for message in first.values()]
+                    values.sort(key=lambda message: message.sent)  # Of several writers, the latest counts.
                     writer.put(values, begin - len(first) + shift, block=True)
                 for received, messages in batches:
                     writer.put(messages, received + shift, block=True)
