@@ -131,6 +131,15 @@ def test_each_file_can_be_played_alone_as_it_begins_with_the_kept_values(tmp_pat
     assert writer.messages == 103
 
 
+def test_kept_values_are_repeated_if_the_mesh_cannot_be_asked(tmp_path: Path) -> None:
+    writer = RecordingWriter(tmp_path / "run.mcap", split_size=50_000, notice=print)
+    writer.put([message("state", "on", keep=True)], NOW)
+    writer.put([message("a", "x" * 10_000, number) for number in range(9)], NOW)
+    writer.close()
+    first = next(iter(covey.open_recording(writer.paths[-1])))
+    assert (first.topic, first.value, first.kept) == ("state", "on", True)
+
+
 def test_values_that_are_kept_later_are_repeated_too(tmp_path: Path) -> None:
     writer = RecordingWriter(tmp_path / "run.mcap", split_size=50_000, notice=print)
     writer.kept = lambda: {("state", str(peer().uuid))}

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import click
 
+from covey import timers
 from covey.logs import get_logger
 from covey.tools.advice import count_text, one_line, printable
 from covey.tools.durations import Duration
@@ -157,13 +158,16 @@ def _kept_topics(node: Node, patterns: _Patterns) -> Callable[[], set[tuple[str,
     loop = asyncio.get_running_loop()
 
     async def fetch() -> set[tuple[str, str]]:
-        return {(message.topic, str(message.sender.uuid)) for message in await _kept(node, patterns)}
+        # A timeout must raise: a partial answer would drop a busy publisher's values from all later files.
+        async with timers.timeout(_REPORT_INTERVAL * len(patterns.texts)):
+            messages = await _kept(node, patterns, timeout=None)
+        return {(message.topic, str(message.sender.uuid)) for message in messages}
 
     def kept() -> set[tuple[str, str]] | None:
         query = fetch()
         try:
             return asyncio.run_coroutine_threadsafe(query, loop).result(_DRAIN_TIMEOUT)
-        except Exception:  # For example, the node has left.
+        except Exception:  # For example, a publisher is busy, or the node has left.
             query.close()
             return None
 
@@ -239,7 +243,7 @@ async def _record_last(
                 async def write() -> None:
                     triggered.clear()
                     await _catch_up(node)
-                    kept = await _kept(node, patterns)
+                    kept = await _kept(node, patterns, timeout=_REPORT_INTERVAL)
                     recorder.take_all()  # These messages precede the kept values.
                     if not await _save(buffer, output, kept):
                         failed.append(output)
@@ -300,11 +304,11 @@ async def _save(buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]])
     return not _report_unwritten(writer)
 
 
-async def _kept(node: Node, patterns: _Patterns) -> list[TopicMessage[Any]]:
+async def _kept(node: Node, patterns: _Patterns, *, timeout: float | None) -> list[TopicMessage[Any]]:
     return [
         message
         for pattern in patterns.texts
-        for message in await node.get(pattern, exact=patterns.exact, timeout=_REPORT_INTERVAL)
+        for message in await node.get(pattern, exact=patterns.exact, timeout=timeout)
     ]
 
 

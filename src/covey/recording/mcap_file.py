@@ -36,7 +36,7 @@ from mcap.records import ChunkIndex, DataEnd, Footer, Header, Statistics, Summar
 from covey.system.files import BINARY, write_at
 
 from .chunks import Channels, Chunk, encode, make_chunk, merge, message_record
-from .formats import KEPT, MAGIC, MESSAGE, RECORD
+from .formats import KEEP, KEPT, MAGIC, MESSAGE, RECORD
 
 _GAP = Struct("<BQII")
 """The header of a gap: a metadata record with no name and no entries, whose remaining bytes readers ignore."""
@@ -203,7 +203,7 @@ class McapFile:
             record = self.channels[channel_id]
             key = record.topic, record.metadata.get("covey-uuid", "")
             newest[key] = max(newest.get(key, (0, 0)), (position, channel_id))
-            if KEPT in record.metadata:
+            if KEPT in record.metadata or KEEP in record.metadata:
                 was_kept.add(key)
         records: list[bytes] = []
         indexes: dict[int, array[int]] = {}

@@ -104,6 +104,24 @@ def test_the_last_messages_are_written_on_demand(start: Start, options: list[str
     ]
 
 
+def test_a_busy_publishers_kept_value_is_in_the_next_file(
+    start: Start, options: list[str], tmp_path: Path
+) -> None:
+    recorder = start("record", "data/", "-o", str(tmp_path / "run.mcap"), "--split-size", "10k", "--json")
+    wait_recorded(recorder, 0)
+    publisher = start("pub", "data/target", "1", "--keep")
+    wait_recorded(recorder, 1)
+    publisher.process.send_signal(signal.SIGSTOP)
+    try:
+        assert run_covey("pub", "data/large", "x" * 20_000, "--wait", "5", *options).returncode == 0
+        wait_recorded(recorder, 2)
+    finally:
+        publisher.process.send_signal(signal.SIGCONT)
+    assert recorder.signal(signal.SIGTERM) == 0
+    topics = [message.topic for message in covey.open_recording(tmp_path / "run-2.mcap")]
+    assert topics == ["data/target", "data/large"]
+
+
 def test_a_trigger_just_before_the_end_is_written(start: Start, options: list[str], tmp_path: Path) -> None:
     path = tmp_path / "run.mcap"
     recorder = start("record", "data", "-o", str(path), "--last", "60s")
