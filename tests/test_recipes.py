@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import json
 import re
+import runpy
 import signal
 import socket
 import sqlite3
@@ -17,6 +18,7 @@ import pytest
 import covey
 from tests.lan import Program
 from tests.lan.host import environment
+from tests.recording.messages import message
 from tests.waiting import until
 
 ROOT = Path(__file__).parents[1]
@@ -244,6 +246,18 @@ async def test_workers_share_a_stream_and_store_each_reading_once(start, node):
     assert sorted(stored[0] + stored[1]) == list(range(count))
     feeder.send_signal(signal.SIGTERM)
     assert (await feeder.finish()).output == ""
+
+
+async def test_the_feeder_reports_the_readings_that_it_has_missed(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["shared_stream.py", "feed"])
+    monkeypatch.setattr(covey, "run", lambda main: main.close())
+    recipe = runpy.run_path(str(EXAMPLES / "shared_stream.py"))
+
+    async def readings():
+        yield message("temp/attic", 21.5, missed=7)
+
+    assert [job async for job in recipe["jobs"](readings())] == [("temp/attic", 21.5)]
+    assert capsys.readouterr().out == "missed: 7 readings on temp/attic\n"
 
 
 @pytest.mark.integration
