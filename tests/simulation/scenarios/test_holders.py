@@ -1106,6 +1106,27 @@ async def test_a_restarted_broker_yields_to_a_newer_value_from_a_clock_that_is_b
     await assert_current(museum, await museum.restart("broker"), received, b"open")
 
 
+@pytest.mark.parametrize("brokers", ["one", "restarted", "two"])
+@simulated
+async def test_a_set_point_outlasts_the_copy_that_expires_at_a_broker(world, tmp_path, brokers):
+    museum = Museum(world, tmp_path)
+    limits = ClientLimits(retain_for=20)
+    await museum.keeper()
+    broker = await museum.broker(limits=limits)
+    spare = [await museum.broker("spare", limits=limits)] if brokers == "two" else []
+    await museum.device(broker, b"closed")
+    panel = await museum.node("panel")
+    await panel.run(panel.node.retain(TOPIC, b"open"))
+    if brokers == "restarted":
+        await broker.exit()
+        broker = await museum.broker(limits=limits)
+    await asyncio.sleep(25)
+    for one in [broker, *spare]:
+        assert await museum.retained(one) == [b"open"]
+    await panel.exit()
+    assert await museum.retained(broker) == await museum.get() == [b"open"]
+
+
 @simulated
 async def test_a_replaced_value_does_not_return_when_a_retained_message_expires(world, tmp_path):
     museum = Museum(world, tmp_path)

@@ -155,6 +155,13 @@ class Predecessors:
             self._recorded[hash(topic)] = others
             self._on_change(topic)
 
+    def spare(self, topic: str, origin: Origin) -> None:
+        """Forget the value with an original timestamp, because only a copy of it has ended."""
+        others = (
+            entry for entry in self._entries(topic) if abs(entry.origin - origin * 1e9) >= _FLOAT_PRECISION
+        )
+        self._recorded[hash(topic)] = b"".join(_ENTRY.pack(*entry) for entry in others)
+
     def encode(self, topic: str) -> bytes:
         """Return the record of a topic."""
         return self._recorded.get(hash(topic), b"")

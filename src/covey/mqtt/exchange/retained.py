@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from uuid import UUID
 
+from covey.mesh.topics.dates import SAME_TIME
+
 from ..protocol.filters import LevelTree
 from ..protocol.messages import Batch, text_size
 from .predecessors import Predecessors
@@ -46,6 +48,10 @@ class Dating(NamedTuple):
     """Whether its owner has it from a file or from another broker."""
     origin: Origin = NO_ORIGIN
     """For a copy of a value from the mesh, the timestamp of the original, which identifies it whatever the clocks."""
+
+    def is_expiry(self, deleted_at: Date) -> bool:
+        """Return whether a deletion has the date that `Retention.expire` gives it, as far as brokers agree on dates."""
+        return abs(deleted_at - self.sent - SAME_TIME) < SAME_TIME / 2
 
     def moved(self, seconds: float) -> Dating:
         """Return the same dates by a clock that is some seconds ahead. They may then be before 1970."""
@@ -143,6 +149,10 @@ class RetainedMessages:
 
     def clear(self, topic: str, at: StatementTime, deleted_at: Date = NO_DATE) -> None:
         """Delete the message of a topic, and leave a tombstone. Without `deleted_at`, that binds only brokers."""
+        known = self._by_topic.get(topic)
+        if known is not None and known.dating.origin and known.dating.is_expiry(deleted_at):
+            # Otherwise the deletion would later be dated after the program's value, and end it at the keepers.
+            self.predecessors.spare(topic, known.dating.origin)
         self._forget_cleared(topic)
         self.cleared[topic] = at
         if deleted_at:
