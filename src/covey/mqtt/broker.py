@@ -220,7 +220,7 @@ class Broker:
         if subscription.filter.startswith(STATUS):
             self.status.replay(subscription)
         else:
-            self.exchange.retention.deliveries.replay(subscription)
+            self.exchange.retention.deliveries.replay(subscription, self.gate.own.subscribe.allows)
 
     # -- HTTP; each of these raises PacketRefused if the gate refuses
 

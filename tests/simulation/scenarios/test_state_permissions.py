@@ -10,6 +10,7 @@ from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
+from tests.simulation.mqtt.site import retained_at
 
 from .test_set_points import listen, retain
 from .test_state import TOPIC, House, data
@@ -43,6 +44,17 @@ async def test_a_keeper_serves_no_topic_that_it_has_lost_a_permission_for(world,
     assert await house.get() == [b"open"]
     await certify(authority, "keeper", **{action: CELLAR})
     assert await house.get() == []
+
+
+@simulated
+async def test_a_broker_replays_no_topic_that_it_may_no_longer_subscribe_to(world, tmp_path):
+    house, authority = certified_house(world, tmp_path)
+    house.trust["broker"] = {"trust": authority.member("broker")}
+    broker = await house.broker(file="retained.db")
+    device = await house.device(broker, b"open")
+    await house.clients.run(device.publish("house/cellar/light", b"on", retain=True))
+    await certify(authority, "broker", subscribe=CELLAR)
+    assert [message.payload for message in await house.clients.run(retained_at(broker))] == [b"on"]
 
 
 @pytest.mark.parametrize("latest", [False, True])

@@ -78,10 +78,17 @@ class Deliveries:
 
     # -- sending values
 
-    def replay(self, subscription: Subscription) -> None:
-        """Send the matching retained messages to a new subscription, except where it has a newer value already."""
+    def replay(self, subscription: Subscription, is_followed: Callable[[str], bool]) -> None:
+        """Send the matching retained messages to a new subscription, except where it has a newer value already.
+
+        Args:
+            subscription: a client's.
+            is_followed: returns whether the node may subscribe to a topic. Otherwise its message may be outdated.
+        """
         route = ClientRoute.of([subscription])
         for message in self._messages.within(subscription.filter):
+            if not is_followed(message.batch.topic):
+                continue
             seen = self._seen.get(hash(message.batch.topic))
             if seen is not None:
                 was_subscribed = seen.until > subscription.since
