@@ -191,8 +191,10 @@ class NamedPeers:
         dialer.switch_to(bound)
 
     def _take_over(self, dialer: NamedDialer, connected: Sequence[NamedDialer]) -> None:
-        """Let a pipe that has no target replace a connected one, so that its routing id stays valid."""
-        other = next((other for other in connected if not other.pipe.leaving), None)
+        """Let a pipe that has no target replace another one, so that its routing id stays valid."""
+        # If the peer sends that routing id itself, the ROUTER refuses the other pipe, which is then never connected.
+        unconnected = [other for other in self.dialers.values() if other.target and other.pipe.link is None]
+        other = next((other for other in [*connected, *unconnected] if not other.pipe.leaving), None)
         if other is not None:
             dialer.switch_to(other.target)
             self.connections.close_gracefully(other.pipe, _TAKEN_OVER, self.connections.socket.linger)

@@ -388,13 +388,13 @@ async def test_the_queue_of_a_peer_that_left_during_an_outage_goes_to_the_one_th
     assert set(waiting + late) <= set(absent.numbers)
 
 
-@pytest.mark.parametrize("option", ["routing_id", "connect_routing_id"])
+@pytest.mark.parametrize("option", ["routing_id", "connect_routing_id", "both"])
 @pytest.mark.parametrize("overlap", [0, 2])
 @simulated
 async def test_a_routing_id_leads_to_the_successor_of_a_killed_socket(world, option, overlap):
     here, there = hosts_on(world, world.link())
-    own = {"routing_id": b"server"} if option == "routing_id" else {}
-    assigned = {} if own else {"connect_routing_id": b"server"}
+    own = {} if option == "connect_routing_id" else {"routing_id": b"server"}
+    assigned = {} if option == "routing_id" else {"connect_routing_id": b"server"}
     router = await End.start(here, covey.Router, binds=False, **assigned)
     first = await End.start(there, covey.Dealer, binds=True, **own)
     await asyncio.sleep(5)
