@@ -352,10 +352,13 @@ class AuthorityTrust(KeyTrust):
         self._load_guests(documents.guests, listener)
         found = documents.revocations
         rotation = b"" if documents.rotation is None else documents.rotation.data
+        signing_key = self._registry.authority
         try:
             is_new = self.apply_list(found.encode(), rotation, listener=listener)
         except ProtocolError:  # signed with a retired key, by a stale copy of the authority
             is_new = False
+        if self._registry.authority != signing_key:
+            self._has_changes.set()  # Certificates that the new key has signed can be verified only now.
         if is_new:
             listener.list_changed()
         elif found != self._registry.revocations:
@@ -399,6 +402,11 @@ class AuthorityTrust(KeyTrust):
         renewed = documents.membership.certificate
         if renewed == self.certificate:
             return
+        is_key_retired = documents.rotation is not None and documents.rotation.follows(
+            self._registry.authority
+        )
+        if is_key_retired and documents.membership.authority != self._registry.authority:
+            return  # The folder is read again once the rotation has been applied.
         if self._registry.authority not in (documents.authority, documents.membership.authority):
             self._warn_other_authority(documents)
             return

@@ -247,3 +247,15 @@ async def test_a_certificate_is_adopted_when_it_becomes_valid(
     assert trust.permissions_of(None).publish.is_everything
     watching.cancel()
     await asyncio.gather(watching, return_exceptions=True)
+
+
+async def test_a_running_node_takes_a_certificate_that_a_new_signing_key_has_signed(ca, caplog, monkeypatch):
+    robot = ca.member("robot")
+    trust = AuthorityTrust(robot, "lab")
+    before = trust.certificate
+    ca.issuer.rotate(None, int(time.time()))
+    ca.certify("robot")
+    # In a folder that the node cannot write, saving the list causes no second reload.
+    monkeypatch.setattr(Authority, "save_revocations", Mock())
+    await run_until(trust, lambda _: trust.certificate != before)
+    assert "restart the node" not in caplog.text
