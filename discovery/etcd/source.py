@@ -331,9 +331,8 @@ class EtcdSource:
                 update = decode_watch_message(decode_object(line))
                 for change in update.changes:
                     if change.key == own_key and change.value is None:
-                        self._announced = (
-                            ""  # The lease may still be alive; its next renewal restores the record.
-                        )
+                        # The lease may still be alive; its next renewal restores the record.
+                        self._announced = ""
                     self._report(self.core.apply(change, self._now()))
                 if update.compact_revision:
                     return
