@@ -15,6 +15,7 @@ from msgspec.structs import replace as with_fields
 
 from covey.discovery.seeds import seed_endpoint
 from covey.errors import CoveyError, EndpointError, KeyFileError, ProtocolError
+from covey.native import in_thread
 from covey.security.member_files import (
     MEMBER_FILES,
     SECRET_FILE,
@@ -31,6 +32,7 @@ from covey.security.trust.authority import KEY_FILE, MEMBERSHIP_FILE, REQUEST_FI
 from covey.security.trust.membership import MEMBERSHIP_TITLE, REQUEST_TITLE, JoinRequest, Membership
 from covey.system.files import locked
 from covey.system.shell import shell_command
+from covey.system.terminal import restored_terminal
 from covey.tools.certificates import document_in, write_document
 from covey.tools.membership import OtherAuthority, backup_suffix, member_keys, save_membership
 from covey.tools.passphrases import Passphrases
@@ -168,7 +170,10 @@ async def receive_membership(
             if not replace and "secret" in await asyncio.to_thread(modes_in, store.folder(offer.mesh)):
                 raise AlreadyMember(offer.mesh, store)
             folder = await asyncio.to_thread(make_folder, offer.mesh, store)
-            request = await asyncio.to_thread(_request, folder, name, passphrases or Passphrases())
+            # A prompt cannot be cancelled, so it needs a thread that does not delay the program's exit.
+            with restored_terminal():
+                loop = asyncio.get_running_loop()
+                request = await in_thread(loop, _request, folder, name, passphrases or Passphrases())
             await channel.send(request)
             text = (await channel.receive()).decode(errors="replace")
             joined = await asyncio.to_thread(_store_membership, offer, text, store, replace=replace)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from io import RawIOBase
 from typing import Any, TextIO
 
@@ -45,6 +46,30 @@ def has_terminal() -> bool:
     except OSError:
         return False
     return any(map(os.isatty, range(3)))
+
+
+@contextmanager
+def restored_terminal() -> Iterator[None]:
+    """Restore the controlling terminal's settings if the block fails, since an abandoned prompt leaves echo off."""
+    if sys.platform == "win32":
+        yield
+        return
+
+    import termios
+
+    with ExitStack() as stack:
+        settings = None
+        with suppress(OSError, termios.error):  # There may be no terminal.
+            terminal = stack.enter_context(open("/dev/tty", encoding="ascii"))
+            settings = termios.tcgetattr(terminal)
+        try:
+            yield
+        except BaseException:
+            if settings is not None and is_in_foreground(terminal):
+                with suppress(termios.error):  # It was closed.
+                    # Flushing keeps a partly typed passphrase from reaching the shell.
+                    termios.tcsetattr(terminal, termios.TCSAFLUSH, settings)
+            raise
 
 
 def on_console_close(close: Callable[[], object]) -> None:
