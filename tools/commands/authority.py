@@ -372,6 +372,8 @@ def rotate(authority: str | None, passphrases: Passphrases, *, force: bool, as_j
 
     Copy the new revocation list to a member, as you would after `revoke`. Members distribute it, and need new
     memberships only if their version of covey lacks key rotation.
+
+    Then make a new backup of the authority's folder: an earlier one has the old key, and cannot be brought up to date.
     """
     given: list[bytes] = []
 
