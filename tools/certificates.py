@@ -12,8 +12,15 @@ from typing import Any, NoReturn
 import click
 
 from covey.errors import KeyFileError, ProtocolError
+from covey.security.curve.keys import load_public_key
 from covey.security.key_file import read_key_file, state_path, text_of, write_key_file
-from covey.security.trust.authority import REVOCATIONS_FILE, newer_list
+from covey.security.trust.authority import (
+    KEY_FILE,
+    REVOCATIONS_FILE,
+    fallback_list_path,
+    newer_list,
+    write_fallback_list,
+)
 from covey.security.trust.certificate import (
     MAX_REVOCATIONS,
     REVOCATIONS_TITLE,
@@ -88,8 +95,14 @@ def write_document(title: str, data: bytes, path: str, rotation: bytes = b"") ->
         write_key_file(path, text, secret=False, overwrite=True)
 
 
-def save_revocation_list(data: bytes, folder: str, rotation: bytes = b"") -> None:
-    """Write a revocation list and the authority's key rotation proof to a member's folder.
+def save_revocation_list(
+    data: bytes, folder: str, rotation: bytes = b"", *, may_use_state: bool = False
+) -> str:
+    """Write a revocation list and the authority's key rotation proof to a member's folder; return the file's path.
+
+    Args:
+        may_use_state: whether to use this user's state folder if the member's is read-only. Only nodes that start
+            later read it there.
 
     Raises:
         click.UsageError: the folder already has a list with the same or a higher number.
@@ -97,15 +110,27 @@ def save_revocation_list(data: bytes, folder: str, rotation: bytes = b"") -> Non
     """
     path = os.path.join(folder, REVOCATIONS_FILE)
     text = document_text(REVOCATIONS_TITLE, data, rotation)
-    with locked(folder):  # A running node may write an older list.
-        existing = newer_list(folder, "the new revocation list", text)
+
+    def refuse_if_outdated(list_path: str) -> None:
+        existing = newer_list(folder, "the new revocation list", text, list_path)
         if existing is not None:
             raise click.UsageError(
-                f"list {RevocationList.decode(data).number} would be ignored: {path} is list {existing.number}; the "
-                f"authority's folder is an old or a different copy: run covey authority merge {shell_command(path)}, "
-                "then try again"
+                f"list {RevocationList.decode(data).number} would be ignored: {list_path} is list {existing.number}; "
+                "the authority's folder is an old or a different copy: run covey authority merge "
+                f"{shell_command(list_path)}, then try again"
             )
-        write_key_file(path, text, secret=False, overwrite=True)
+
+    with locked(folder):  # A running node may write an older list.
+        refuse_if_outdated(path)
+        try:
+            write_key_file(path, text, secret=False, overwrite=True)
+        except KeyFileError as error:
+            if not may_use_state:
+                raise
+            path = fallback_list_path(load_public_key(os.path.join(folder, KEY_FILE)))
+            refuse_if_outdated(path)
+            write_fallback_list(path, text, error)
+    return path
 
 
 def authority_option(command: Command) -> Command:

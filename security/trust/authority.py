@@ -53,11 +53,13 @@ __all__ = [
     "REVOCATIONS_FILE",
     "Authority",
     "MemberDocuments",
+    "fallback_list_path",
     "newer_list",
     "remember_authority",
     "rotation_in",
     "read_existing",
     "share_revocations",
+    "write_fallback_list",
 ]
 
 KEY_FILE: Final = "key"
@@ -217,7 +219,7 @@ class Authority:
     @property
     def _fallback_list_path(self) -> str:
         """The path of the newest list if the folder is read-only."""
-        return state_path("members", key_id(self.keys.public_bytes).hex(), REVOCATIONS_FILE)
+        return fallback_list_path(self.keys.public_bytes)
 
     def save_revocations(self, data: bytes, rotation: bytes = b"") -> None:
         """Store a new revocation list and the authority's key rotation, for the next start.
@@ -245,17 +247,27 @@ class Authority:
                     return  # Another program has just stored a newer one, which we will read soon.
                 write_key_file(path, text, secret=False, overwrite=True)
         except KeyFileError as error:
-            try:
-                make_folders(os.path.dirname(self._fallback_list_path))
-                write_key_file(self._fallback_list_path, text, secret=False, overwrite=True)
-            except (KeyFileError, OSError):
-                raise KeyFileError(
-                    error.path,
-                    f"{error.reason}; set {STATE_VARIABLE} to a writable folder that is kept after the program ends",
-                ) from error
+            write_fallback_list(self._fallback_list_path, text, error)
 
     def __repr__(self) -> str:
         return f"Authority({self.directory!r}, {self.keys!r})"
+
+
+def fallback_list_path(public_key: bytes) -> str:
+    """Return the path of the newest list of a member whose folder is read-only."""
+    return state_path("members", key_id(public_key).hex(), REVOCATIONS_FILE)
+
+
+def write_fallback_list(path: str, text: str, error: KeyFileError) -> None:
+    """Store a list that `error` kept out of the member's folder. Raises KeyFileError if this fails too."""
+    try:
+        make_folders(os.path.dirname(path))
+        write_key_file(path, text, secret=False, overwrite=True)
+    except (KeyFileError, OSError):
+        raise KeyFileError(
+            error.path,
+            f"{error.reason}; set {STATE_VARIABLE} to a writable folder that is kept after the program ends",
+        ) from error
 
 
 def share_revocations(directory: str, data: bytes, rotation: bytes) -> None:
@@ -292,12 +304,13 @@ def _explain_missing_membership(directory: str) -> str:
     return f"no membership here; {begin}"
 
 
-def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
+def newer_list(directory: str, path: str, text: str, list_path: str = "") -> RevocationList | None:
     """Return the list in a member's folder unless the one in `text` replaces it; `path` is for error messages.
 
-    Raises KeyFileError if the folder has no membership, or its authority did not sign `text` with its current key.
+    `list_path` is read instead of the folder's file. Raises KeyFileError if the folder has no membership, or its
+    authority did not sign `text` with its current key.
     """
-    list_path = os.path.join(directory, REVOCATIONS_FILE)
+    list_path = list_path or os.path.join(directory, REVOCATIONS_FILE)
     membership_path = os.path.join(directory, MEMBERSHIP_FILE)
     files = read_existing(membership_path, list_path)
     membership = read_document(membership_path, MEMBERSHIP_TITLE, Membership.decode)

@@ -431,7 +431,7 @@ def publish(file: str, options: MeshOptions, wait: float, *, as_json: bool) -> i
         )
     folder = options.trust.authority or member_folder(options.mesh)
     data, rotation = document_in(REVOCATIONS_TITLE, read_text(file), file)
-    save_revocation_list(data, folder, rotation)
+    path = save_revocation_list(data, folder, rotation, may_use_state=True)
     node = nodes.open_node(options)
     recipients: list[str] = []
 
@@ -449,7 +449,7 @@ def publish(file: str, options: MeshOptions, wait: float, *, as_json: bool) -> i
     show_fields({"told": recipients}, as_json=as_json)
     if not recipients:
         write_notice(
-            f"no member was reached, so the list is only in {folder}. Try a longer --wait, or copy the list as "
+            f"no member was reached, so the list is only in {path}. Try a longer --wait, or copy the list as "
             "`revocations` into the members' folders, which is necessary if it revokes their only seed"
         )
     return status

@@ -230,6 +230,19 @@ def test_publishing_looks_for_members_before_its_wait_begins(covey, lab, loopbac
     search.assert_awaited_once()
 
 
+@pytest.mark.integration
+def test_a_member_with_a_read_only_folder_publishes_a_list(covey, lab, loopback, mount_read_only) -> None:
+    join(covey, "m")
+    covey("authority", "confirm")
+    shutil.copy(lab / "revocations", "older")
+    covey("authority", "confirm")
+    mount_read_only(str(Path("m").absolute()))
+    options = ["--authority", "m", "--mesh", "lab", "--interface", loopback, "--wait", "0.1"]
+    covey("authority", "publish", str(lab / "revocations"), *options, status=1)
+    assert "would be ignored" in covey("authority", "publish", "older", *options, status=2).errors
+    assert Authority("m").papers.revocations.number == 2
+
+
 def test_admitting_a_client_again_says_how_to_end_its_earlier_password(covey: Covey, lab: Path) -> None:
     first, second = (
         covey("authority", "admit", "--mqtt", "thermo", "-o", name) for name in ("a.guest", "b.guest")
