@@ -71,6 +71,13 @@ class Authors:
     def _handle_change(self, author: Peer, topic: str, will: TopicMessage[Any] | None) -> None:
         if will is None or self._subscribing.access.may_receive(author, topic.encode()):
             self._server.note_will(author, topic, will)
+        if will is None and not self._may_publish(author, topic):
+            self._server.note_discarded_will(author.name, topic)
+
+    def _may_publish(self, author: Peer, topic: str) -> bool:
+        if self.is_expelled(author.public_key or b""):
+            return False
+        return self._subscribing.access.may_receive(author, topic.encode())
 
     def _handle_reported_withdrawal(self, witness: Peer, author: UUID, topic: str) -> None:
         # A node that may publish on the topic could replace the last words anyway.

@@ -6,8 +6,11 @@ import time
 
 import pytest
 
+from covey.security.trust.authority import REVOCATIONS_FILE
+from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
+from covey.security.trust.signing import enarmor
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
 from tests.simulation.mqtt.site import retained_at
@@ -44,6 +47,42 @@ async def test_a_keeper_serves_no_topic_that_it_has_lost_a_permission_for(world,
     assert await house.get() == [b"open"]
     await certify(authority, "keeper", **{action: CELLAR})
     assert await house.get() == []
+
+
+@pytest.mark.parametrize("change", ["none", "expired", "revoked", "restricted"])
+@pytest.mark.parametrize("end", ["exits", "dies"])
+@simulated
+async def test_a_keeper_warns_of_last_words_that_it_discards(world, tmp_path, caplog, change, end):
+    house, authority = certified_house(world, tmp_path)
+    if change == "expired":
+        authority.certify("panel", seconds=30)
+    await house.keeper()
+    panel = await house.node("panel")
+    for topic in (TOPIC, "house/panel", "garden/panel"):
+        await panel.run(panel.node.last_words(topic, b"offline", always=True))
+    await house.publish(panel, b"online", keep=True)
+    if change == "revoked":
+        revocations = authority.revoke(house.trust["panel"]["trust"])
+        (tmp_path / "keeper" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, revocations))
+    elif change == "restricted":
+        await certify(authority, "panel", publish=CELLAR)
+    await asyncio.sleep(40)
+    if end == "exits":
+        await panel.exit()
+    else:
+        panel.kill()
+    await asyncio.sleep(60)
+
+    warnings = [message for message in caplog.messages if "are discarded" in message]
+    if change == "none":
+        assert warnings == []
+        assert await house.get() == [b"offline"]
+    else:
+        (warning,) = warnings
+        assert repr(TOPIC) in warning
+        assert "'house/panel'" in warning
+        assert "garden" not in warning
+        assert "covey clear" in warning
 
 
 @simulated

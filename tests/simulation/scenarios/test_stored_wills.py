@@ -76,7 +76,7 @@ async def test_a_keeper_that_has_not_seen_the_author_does_not_hide_its_death(wor
 @pytest.mark.parametrize(("revoked", "expected"), [("exhibit", b"online"), ("other", b"offline")])
 @simulated
 async def test_a_returning_keeper_discards_the_last_words_of_a_revoked_member(
-    world, tmp_path, mode, revoked, expected
+    world, tmp_path, caplog, mode, revoked, expected
 ):
     museum = Museum(world, tmp_path / "files")
     museum.folder.mkdir()
@@ -94,3 +94,4 @@ async def test_a_returning_keeper_discards_the_last_words_of_a_revoked_member(
     keeper = await museum.restart("keeper")
     await asyncio.sleep(12)
     assert data(await keeper.run(keeper.node.get(TOPIC))) == [expected]
+    assert (f"on {TOPIC!r} are discarded" in caplog.text) == (revoked == "exhibit")
