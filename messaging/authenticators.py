@@ -67,7 +67,7 @@ class CertificateDirectory:
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._path = Path(path)
-        self._stamp: frozenset[tuple[str, int, int]] = frozenset()
+        self._stamp: frozenset[tuple[str, int, int, int, int]] = frozenset()
         self._keys: frozenset[bytes] = frozenset()
         self._lock = asyncio.Lock()
 
@@ -84,7 +84,11 @@ class CertificateDirectory:
 
     def _refresh(self) -> None:
         files = self._files()
-        stamp = frozenset((entry.name, status.st_mtime_ns, status.st_size) for entry, status in files)
+        # Deployment tools may give all files one date, and correcting a file's owner or mode does not change its date.
+        stamp = frozenset(
+            (entry.name, status.st_ino, status.st_mtime_ns, status.st_ctime_ns, status.st_size)
+            for entry, status in files
+        )
         if stamp == self._stamp:
             return
         keys = set()

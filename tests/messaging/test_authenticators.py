@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -244,3 +245,24 @@ async def test_a_server_logs_a_client_that_has_the_wrong_server_key(caplog: pyte
     async with bound(CurveServer(CurveKeys.generate())) as pull:
         await outcome(pull, CurveClient(CurveKeys.generate(), CurveKeys.generate().public))
     assert "check the keys" in caplog.text
+
+
+async def test_a_certificate_that_is_replaced_by_one_of_the_same_date_is_reloaded(tmp_path: Path) -> None:
+    old = CurveKeys.generate()
+    new = CurveKeys.generate()
+    directory = CertificateDirectory(tmp_path)
+
+    def deploy(keys: CurveKeys) -> None:
+        draft = tmp_path / "draft"
+        draft.write_text(f'curve\n    public-key = "{keys.public}"\n')
+        os.utime(draft, (1, 1))
+        draft.replace(tmp_path / "worker.key")
+
+    async def status_of(keys: CurveKeys) -> int:
+        reply = await directory(AuthenticationRequest("CURVE", (keys.public_bytes,)))
+        return reply.status
+
+    deploy(old)
+    assert await status_of(old) == 200
+    deploy(new)
+    assert (await status_of(old), await status_of(new)) == (400, 200)
