@@ -11,6 +11,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Final
 
+from covey.logs import get_logger
 from covey.system.datagrams import enable_error_queue, receive_refusal
 from covey.system.interface import Interface
 from covey.system.readers import socket_watcher
@@ -61,6 +62,10 @@ _BATCH: Final = 1024
 _MAX_CALLS_PER_ITERATION: Final = 16
 """Maximum number of system calls before yielding to the loop's other work, such as NAKs."""
 _MAX_READS_PER_ITERATION: Final = 64
+_WARNING_INTERVAL: Final = 60.0
+"""Minimum interval in seconds between warnings about receivers that the sender no longer waits for."""
+
+_log = get_logger(__name__)
 
 
 class PgmSenderLink(BaseGroupLink):
@@ -101,6 +106,7 @@ class PgmSenderLink(BaseGroupLink):
         self._done: asyncio.Future[None] | None = None
         self._has_probed = False
         """Whether `probe_receivers` was called: from then on there may be ICMP errors to read."""
+        self._next_warning_at = self._loop.time()
 
     def start(self) -> None:
         """Announce the session, and notify the owner that it may send."""
@@ -243,11 +249,27 @@ class PgmSenderLink(BaseGroupLink):
         self._pump()
 
     def _on_time(self) -> None:
+        given_up = self._core.receivers_given_up
         self._core.handle_timer(self._loop.time())
+        if self._core.receivers_given_up > given_up:
+            self._warn_of_stalled_receiver()
         if (suspects := self._core.pop_suspects()) and not self.endpoint.raw:
             self._has_probed = True
             probe_receivers(self._listening[0], self._group.interface, suspects)
         self._pump()
+
+    def _warn_of_stalled_receiver(self) -> None:
+        """Tell a publisher that is meant to lose nothing that a receiver no longer sets its pace."""
+        is_lossless = self._options.is_lossless
+        now = self._loop.time()
+        if is_lossless is None or not is_lossless() or now < self._next_warning_at:
+            return
+        self._next_warning_at = now + _WARNING_INTERVAL
+        _log.warning(
+            "%s: stopped waiting for a receiver that is too slow or unreachable, so it may lose messages; "
+            "if it is slow, raise its rcvhwm to hold the whole backlog, or lower this publisher's rate",
+            self.endpoint.text,
+        )
 
     def _pump(self) -> None:
         """Send the datagrams that are due, until the kernel accepts no more."""

@@ -361,6 +361,11 @@ class Sender:
             suspects += self._flow.pop_suspects()
         return suspects
 
+    @property
+    def receivers_given_up(self) -> int:
+        """How often the sender has stopped waiting for a receiver that made no progress."""
+        return self._flow.given_up if self._flow is not None else 0
+
     def receiver_gone(self, source: str) -> None:
         """Stop waiting for a receiver that no longer exists."""
         self._audience.forget(source)
@@ -389,6 +394,6 @@ class Sender:
             window_octets=window.byte_count,
             waiting_octets=self._packer.byte_count,
             receivers=len(flow) if flow is not None else 0,
-            receivers_given_up=flow.given_up if flow is not None else 0,
+            receivers_given_up=self.receivers_given_up,
             malformed=self._malformed,
         )

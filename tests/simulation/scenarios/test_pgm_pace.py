@@ -66,12 +66,33 @@ async def test_a_slow_subscriber_costs_the_others_nothing_at_a_fixed_rate(world,
 @pytest.mark.parametrize("lossless", [{"xpub_nodrop": True}, {"sndhwm": 0}], ids=["nodrop", "no-mark"])
 @pytest.mark.parametrize("is_set_later", [False, True])
 @simulated
-async def test_a_publisher_that_drops_nothing_waits_for_the_slowest(world, lossless, is_set_later):
+async def test_a_publisher_that_drops_nothing_waits_for_the_slowest(world, caplog, lossless, is_set_later):
     if is_set_later:
         fast, slow, dropped = await play(world, {}, later=lossless)
     else:
         fast, slow, dropped = await play(world, lossless)
     assert (fast.count, slow.count, dropped) == (COUNT, COUNT, 0)
+    assert "stopped waiting" not in caplog.text
+
+
+@pytest.mark.parametrize("is_lossless", [True, False])
+@simulated
+async def test_a_publisher_that_drops_nothing_warns_once_when_it_stops_waiting(world, caplog, is_lossless):
+    lan = world.link()
+    slow = Subscriber(world.host("slow", lan), covey.Sub, 0.1)
+
+    async def publish():
+        async with covey.Pub(rate=RATE, recovery_ivl=500, xpub_nodrop=is_lossless) as publisher:
+            await publisher.connect(ENDPOINT)
+            await asyncio.sleep(1)
+            for _ in range(COUNT // 10):
+                for _ in range(10):
+                    await publisher.send(bytes(1000))
+                await asyncio.sleep(0.03)
+
+    await world.host("publisher", lan).process().run(publish())
+    assert 0 < slow.count < COUNT
+    assert caplog.text.count("raise its rcvhwm") == int(is_lossless)
 
 
 @simulated
