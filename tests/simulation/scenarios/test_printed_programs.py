@@ -1,10 +1,13 @@
-"""The manual's uploader and its consumer that catches up, as they are printed, with outages and restarts."""
+"""The manual's programs as they are printed, some of them with outages and restarts."""
 
 import ast
 import asyncio
 import re
 import sqlite3
+import time
 from contextlib import closing
+from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -40,6 +43,56 @@ async def execute(source, **names):
         await eval(code, {"covey": covey, "asyncio": asyncio, **names})
     except (covey.CoveyError, TimeoutError, SystemExit) as error:
         return error
+
+
+@simulated
+async def test_the_display_prints_the_poses_of_the_robot(world, tmp_path):
+    house, printed = House(world, tmp_path), []
+    display = block_with("topics.md", 'Node("display")')
+    house.host("display").process().run(execute(display, print=lambda *words: printed.append(words)))
+    house.host("robot").process().run(execute(block_with("topics.md", 'Node("robot-7")')))
+    await until(lambda: printed)
+    assert printed[0][:3] == ("robot/7/pose", 1.5, "robot-7")
+
+
+@pytest.mark.parametrize(("kind", "expected"), [("Frame", 640), ("Order", Decimal("4.20"))])
+@simulated
+async def test_a_value_arrives_as_its_class(world, tmp_path, kind, expected):
+    numpy, pydantic = pytest.importorskip("numpy"), pytest.importorskip("pydantic")
+    house, printed = House(world, tmp_path), []
+    definition, _, send = block_with("values.md", f"class {kind}").partition("\n\n\n")
+    names = {"dataclass": dataclass, "Decimal": Decimal, "numpy": numpy, "pydantic": pydantic}
+    exec(definition, names)
+    sender, receiver = await house.node("sender"), await house.node("receiver")
+    receive = block_with("values.md", f"type={kind})")
+    receiver.run(execute(receive, node=receiver.node, print=printed.append, **names))
+    await asyncio.sleep(5)
+    assert await sender.run(execute(send, node=sender.node, pixels=numpy.zeros((2, 640)), **names)) is None
+    await until(lambda: printed)
+    assert printed == [expected]
+
+
+@simulated
+async def test_the_keeper_has_the_history_of_the_last_hour(world, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    house, history = House(world, tmp_path), []
+    keeper, sensor = await house.node("keeper"), await house.node("sensor")
+    keeper.run(execute(block_with("keepers.md", "node.keeper("), node=keeper.node))
+    await asyncio.sleep(5)
+    for value in range(3):
+        await sensor.run(sensor.node.publish("sensors/cellar", value))
+        await asyncio.sleep(2)
+    await sensor.exit()
+    reader = await house.node("reader")
+    read = block_with("keepers.md", "last_hour =") + "history += last_hour"
+    assert await reader.run(execute(read, node=reader.node, time=time, history=history)) is None
+    assert [message.value for message in history] == [0, 1, 2]
+
+
+async def test_a_handler_can_be_tested_without_nodes():
+    planner = block_with("services.md", "class Plan").partition("async with")[0]
+    test = block_with("testing.md", "SimpleNamespace") + "await test_the_planner_rejects_a_negative_x()"
+    assert await execute(planner + test, dataclass=dataclass) is None
 
 
 class Archive(dict):
