@@ -37,7 +37,7 @@ class Rows(list):
     pass
 
 
-def strangers():
+def misfits():
     """Return values that a program may assign to a field of any type, because pydantic does not check that."""
     hiding = [Login(password=PASSWORD), Token(PASSWORD), pydantic.SecretStr(PASSWORD)]
     parts = [*hiding, None, 1, True, 1.5, "text", Text("text"), b"\xff", AWARE, Colour.RED, range(2), {1}]
@@ -103,9 +103,9 @@ class PlainGenerator:
         model = rng.choice([root, *self.models])
         fields = vars(model)
         name = rng.choice(list(fields))
-        match rng.choice(["stranger"] * 4 + ["missing", "unknown", "subclass", "masking subclass"]):
-            case "stranger":
-                fields[name] = rng.choice(strangers())
+        match rng.choice(["misfit"] * 4 + ["missing", "unknown", "subclass", "masking subclass"]):
+            case "misfit":
+                fields[name] = rng.choice(misfits())
             case "missing":
                 del fields[name]
             case "unknown":
