@@ -15,7 +15,7 @@ from ..headers import HEADER_HOST, SEALED_GROUP_PREFIX
 from ..members.interface import PeerPath
 from ..peer import Liveness, Peer
 from . import wire
-from .choice import BEHIND_NAT, Choice, MeshRoute, choose, choose_given
+from .choice import BEHIND_NAT, CHECKING, Choice, MeshRoute, choose, choose_given
 from .instance import Instance, State
 from .machine import Networks
 from .paths import Paths
@@ -139,7 +139,7 @@ class NodeEntries:
                     reason = choice.reason
                 elif state == "up":
                     state = "down"
-                    reason = f"its machine no longer has {lost[0]}" if lost else choice.reason
+                    reason = self._why_lost(lost[0], choice) if lost else choice.reason
             used.update(addresses)
             if addresses and offered.port:
                 listed_at[key] = addresses[0]
@@ -176,6 +176,14 @@ class NodeEntries:
         gained = set(self.details.addresses).difference(self._addresses_when_usable)
         has_moved = not self.route.is_on_link and any(":" not in address for address in gained)
         return () if has_moved else (former,)
+
+    def _why_lost(self, former: str, choice: Choice) -> str:
+        """Return why a port is down whose last address is not among those that its node states."""
+        # A machine in a cloud never had its public address, and queries wait while the reason is `CHECKING`.
+        was_stated = any(address.startswith(f"{former}/") for address in self._addresses_when_usable)
+        if was_stated and choice.reason != CHECKING:
+            return f"its machine no longer has {former}"
+        return choice.reason
 
     def _choose_all(
         self, peer: Peer, offers: list[tuple[str, wire.OfferedPort]], networks: Networks
