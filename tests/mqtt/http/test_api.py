@@ -508,6 +508,26 @@ async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_o
 
 @pytest.mark.integration
 @pytest.mark.xdist_group("other-sites")
+async def test_the_example_page_drops_values_that_ended_while_it_was_disconnected(http, devtools_port):
+    text = await asyncio.to_thread(EXAMPLE.read_text)
+    text = text.replace("const api", "let api")
+    async with (
+        site({"/": lambda: text.replace("localhost:8670", f"127.0.0.1:{port}")}) as address,
+        Browser(devtools_port) as browser,
+    ):
+        async with http(origins=(address,)) as (_, node, port):
+            await node.publish("alarm", 1, keep=True)
+            page = await browser.open(f"{address}/")
+            await page.until("document.querySelector('td')?.textContent == 'alarm'")
+        async with http(origins=(address,)) as (_, node, port):
+            await node.publish("target", 2, keep=True)
+            await page.run(f"api = 'http://127.0.0.1:{port}'")
+            await page.until("document.querySelector('tbody').textContent.includes('target2')")
+            assert await page.until("document.querySelector('tbody').textContent") == "target2"
+
+
+@pytest.mark.integration
+@pytest.mark.xdist_group("other-sites")
 async def test_the_example_page_asks_for_the_password_of_a_protected_mesh(http, devtools_port):
     text = await asyncio.to_thread(EXAMPLE.read_text)
     secret = covey.Secret.generate()
