@@ -80,6 +80,24 @@ async def test_a_value_that_replaced_a_kept_one_is_kept(tmp_path: Path) -> None:
     assert (node.topics, node.kept) == (["map", "pose", "map"], ["map", "map"])
 
 
+@pytest.mark.parametrize(("topics", "waits"), [("a", [0, 1, 0]), ("ab", [0, 0, 1]), ("aa", [0, 0, 0])])
+async def test_a_loop_pauses_if_no_topic_repeats(tmp_path: Path, topics: str, waits: list[int]) -> None:
+    positions = []
+
+    class Clock(PlaybackClock):
+        async def wait_until(self, position: float) -> None:
+            positions.append(round(position))
+            if len(positions) == len(waits):
+                raise EOFError
+
+    path = write(tmp_path / "run.mcap", [message(topic, 1) for topic in topics])
+    player = Player(open_recording(path), Clock())
+    await player.first_topic()
+    with pytest.raises(EOFError):
+        await player.loop(Publisher())  # type: ignore[arg-type]
+    assert positions == waits
+
+
 async def test_a_truncated_recording_is_played_up_to_the_cut(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -96,8 +96,9 @@ def command(
                 player.clock.pause()
             has_view = on_terminal()
             async with _view(player, f"{printable(node.name)} playing into {printable(mesh_title(node))}"):
-                await player.play(node)
-                while loop:
+                if loop:
+                    await player.loop(node)
+                else:
                     await player.play(node)
             notices = []
             if not player.deliveries:

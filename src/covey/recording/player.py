@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from covey import timers
 from covey.errors import InvalidValue, MessageTooLarge
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from .recording import Recorded, Recording
 
 _log = get_logger(__name__)
+_SNAPSHOT_PERIOD = 1.0
+"""Seconds per round of a loop whose recording has only one message per topic, and so no rate of its own."""
 
 
 class PlaybackClock:
@@ -131,6 +133,8 @@ class Player:
         self._begin = begin
         self._end = end
         self._rename = rename
+        self._topics: set[str] = set()
+        """The topics that have been played."""
         self._kept: set[str] = set()
         """Topics with a kept value at the start of the recording; their later values are kept, too."""
 
@@ -147,6 +151,15 @@ class Player:
         end = None if self._end is None else self._start + int(self._end * 1e9)
         begin = self._start + int(self._begin * 1e9)
         return self._recording.read_ahead(self._patterns, begin, end, exact=self._exact)
+
+    async def loop(self, node: Node) -> NoReturn:
+        """Publish all messages again and again."""
+        while True:
+            before = self.messages
+            await self.play(node)
+            is_snapshot = self.messages - before <= len(self._topics)
+            if is_snapshot:
+                await self.clock.wait_until(self._begin + _SNAPSHOT_PERIOD)
 
     async def play(self, node: Node) -> None:
         """Publish all messages once. A read error ends the playback, and is logged only the first time."""
@@ -166,6 +179,7 @@ class Player:
 
     async def _publish(self, node: Node, message: TopicMessage[Any]) -> None:
         self.topic = self._rename(message.topic)
+        self._topics.add(self.topic)
         if message.kept:
             self._kept.add(self.topic)
         arguments = attributes_of(message).as_arguments()
