@@ -44,6 +44,17 @@ async def test_a_file_starts_with_the_kept_values_from_before_the_buffer(tmp_pat
     assert read == [("target", 2, True), ("target", 3, False)]
 
 
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_an_older_kept_value_ends_with_its_publisher(tmp_path: Path, *, is_running: bool) -> None:
+    recent = RingBuffer(60, 1 << 20)
+    status = message("status", "online", keep=True)
+    recent.put([status], steady_time() - 99 * 10**9)
+    writer = await recent.save(tmp_path / "run.mcap", [], print, [status.sender.uuid] if is_running else [])
+    assert [one.value async for one in covey.open_recording(*writer.paths)] == (
+        ["online"] if is_running else []
+    )
+
+
 async def test_buffered_messages_survive_a_clock_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -245,7 +245,7 @@ async def _record_last(
                     await _catch_up(node)
                     kept = await _kept(node, patterns, timeout=_REPORT_INTERVAL)
                     recorder.take_all()  # These messages precede the kept values.
-                    if not await _save(buffer, output, kept):
+                    if not await _save(node, buffer, output, kept):
                         failed.append(output)
 
                 await _write_when_triggered(triggered, write)
@@ -290,11 +290,11 @@ async def _catch_up(node: Node) -> None:
         )
 
 
-async def _save(buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]]) -> bool:
+async def _save(node: Node, buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]]) -> bool:
     """Write the last messages; return whether the file has all of them."""
     problem = f"cannot write {printable(str(output))}"
     try:
-        writer = await buffer.save(output, kept, write_notice)
+        writer = await buffer.save(output, kept, write_notice, [peer.uuid for peer in node.peers()])
     except (OSError, MemoryError) as error:
         _report_error(error, problem)
         return False

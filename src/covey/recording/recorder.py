@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -150,7 +151,11 @@ class RingBuffer:
             self._kept[message.topic] = message
 
     async def save(
-        self, path: Path, kept: Iterable[TopicMessage[Any]], notice: Callable[[str], None]
+        self,
+        path: Path,
+        kept: Iterable[TopicMessage[Any]],
+        notice: Callable[[str], None],
+        running: Iterable[UUID] = (),
     ) -> RecordingWriter:
         """Write the buffer to a new file. If that fails midway, the returned writer's `failure` says why.
 
@@ -158,6 +163,7 @@ class RingBuffer:
             path: the path of the file; if it exists, a number is added.
             kept: the current kept values; those that are not in the buffer are written first.
             notice: called with messages for the user.
+            running: the nodes that are running now; their older kept values hold even if `kept` lacks them.
 
         Raises:
             OSError: the file cannot be written.
@@ -167,18 +173,29 @@ class RingBuffer:
         shift = time.time_ns() - now  # The system clock may have changed since the program started.
         self.trim(now)
         batches = [(received, messages) for received, messages, _ in self._batches]
-        older = {(topic, message.sender.uuid.int): message for topic, message in self._kept.items()}
+        older = list(self._kept.values())
+        senders = {uuid.int for uuid in running}
 
         def write() -> RecordingWriter:
             current = {
                 (message.topic, message.sender.uuid.int, message.published): message for message in kept
             }
             times = {published for _, _, published in current}
+            replaced = set()
             for _, messages in batches:
                 for message in messages:
+                    senders.add(message.sender.uuid.int)
+                    if message.keep or message.kept:
+                        replaced.add(message.topic)
                     if message.published in times:
                         current.pop((message.topic, message.sender.uuid.int, message.published), None)
-            first = older | {key[:2]: message for key, message in current.items()}
+            # A kept value ends with its publisher, unless a keeper has it: then it is current, or has been replaced.
+            first = {
+                (message.topic, message.sender.uuid.int): message
+                for message in older
+                if message.sender.uuid.int in senders or message.topic in replaced
+            }
+            first |= {key[:2]: message for key, message in current.items()}
             writer = RecordingWriter(free_path(path), notice=notice)
             begin = batches[0][0] if batches else now
             try:
