@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import queue
+import sys
 import threading
 
 import pytest
@@ -188,3 +189,19 @@ def test_a_call_that_was_cancelled_behind_a_blocking_handler_does_not_start(node
         user.call("block", 3, timeout=60)
         blocking_until(lambda: not service.tasks)
     assert started == [1, 3]
+
+
+async def leave(_):
+    sys.exit(3)
+
+
+async def yield_and_leave(_):
+    yield 1
+    sys.exit(3)
+
+
+@pytest.mark.parametrize("handler", [leave, yield_and_leave])
+def test_exit_in_a_handler_fails_only_its_call(nodes, serve, handler, caplog):
+    with pytest.raises(covey.ServiceError, match="RuntimeError"):
+        list(nodes[1].stream(serve(handler), timeout=60))
+    blocking_until(lambda: "cannot end the program" in caplog.text)

@@ -57,7 +57,15 @@ class ApplicationLoop:
             outcome: _Outcome
             try:
                 outcome = await awaitable, None
-            except BaseException as error:  # SystemExit would stop the application's loop.
+            except (SystemExit, KeyboardInterrupt) as error:
+                # In covey's loop, this would be raised in whichever thread happens to be running that loop.
+                failure = RuntimeError(
+                    f"{type(error).__name__} in an async function that covey called cannot end the program; "
+                    "set an event that the main thread waits for"
+                )
+                failure.__cause__ = error
+                outcome = None, failure
+            except BaseException as error:
                 outcome = None, error
             with suppress(RuntimeError):  # covey's loop is closed, so nothing is waiting.
                 here.call_soon_threadsafe(ended.set_result, outcome)
