@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import signal
 import subprocess
@@ -120,6 +121,19 @@ def test_a_callback_that_calls_exit_is_reported_and_goes_on(pair, caplog, is_asy
         pair[0].publish_many("t", ["quit", "next"])
         assert done.wait(20)
     blocking_until(lambda: "cannot end the program" in caplog.text)
+
+
+def test_a_callback_goes_on_after_a_cancellation_of_its_own(pair):
+    done = threading.Event()
+
+    def handle(message):
+        if message.value == "cancel":
+            raise asyncio.CancelledError
+        done.set()
+
+    with pair[0].subscribe("t", own=True).on_message(handle):
+        pair[0].publish_many("t", ["cancel", "next"])
+        assert done.wait(20)
 
 
 def test_a_timeout_of_the_source_keeps_its_text(pair):

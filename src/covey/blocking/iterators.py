@@ -139,10 +139,12 @@ class IteratorReader:
                     )
 
     def _deliver(self, message: Any, callback: Callable[[Any], object]) -> None:
+        # Nothing cancels this thread, so a cancellation is the callback's own, as from `asyncio.run`.
+        errors: tuple[type[BaseException], ...] = (*greenlets.ordinary_errors(), asyncio.CancelledError)
         try:
             if is_awaitable(result := callback(message)):
                 self._program.wait_for(partial(self._program.application.run, result))
-        except greenlets.ordinary_errors():
+        except errors:
             _log.exception(
                 "the callback for %r failed on a message of topic %r", self._source.pattern, message.topic
             )
