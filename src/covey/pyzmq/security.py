@@ -110,6 +110,7 @@ class Credentials:
             # After a permanent failure, libzmq's clients would not try again when the handler has started.
             return AuthenticationReply(300, "there is no ZAP handler")
         async with covey.Req(linger=0) as req:
+            req.warns_of_unsent = False  # The program knows nothing of this socket.
             await req.connect(handler.local(ZAP_ENDPOINT))
             await req.send_multipart(
                 [
