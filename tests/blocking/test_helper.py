@@ -13,7 +13,8 @@ import pytest
 
 from covey.blocking.helper import helper
 from covey.blocking.loop import Loop
-from covey.blocking.socket import new_poller
+from covey.blocking.socket import BlockingSocket, new_poller
+from covey.messaging import Pull
 from covey.native import POLLIN
 from covey.system.threads import ThreadCache
 from tests.marks import not_on_windows
@@ -207,3 +208,21 @@ def test_a_thread_that_always_finds_its_descriptor_ready_is_told_to_run_the_loop
                 if loop.poll(poller, near.fileno(), None) is None:
                     break
             assert time.monotonic() < deadline
+
+
+@needs_helper
+def test_no_other_thread_can_run_the_loop_while_a_poll_looks_at_the_peers(loop, monkeypatch):
+    pull = BlockingSocket(loop, Pull)
+    other = threading.Thread(target=loop.run_pending)
+    was_blocked = []
+
+    def only_link(_socket):
+        other.start()
+        other.join(0.2)
+        was_blocked.append(other.is_alive())
+
+    monkeypatch.setattr(Pull, "only_link", only_link)
+    pull.poll_events(has_work=True)
+    other.join()
+    pull.close()
+    assert was_blocked == [True]

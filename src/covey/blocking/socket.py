@@ -393,7 +393,8 @@ class BlockingSocket(Generic[S]):
     def _read_all(self) -> bool:
         """Read what has arrived from the only peer; return whether the event loop has nothing else to do now."""
         loop = self.loop
-        link = self.socket.only_link()
+        with loop.lock:  # The helper may be adding or removing a peer.
+            link = self.socket.only_link()
         if not isinstance(link, StreamLink) or loop.due <= monotonic():
             return False
         with loop:
