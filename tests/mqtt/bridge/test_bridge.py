@@ -735,6 +735,41 @@ async def test_a_reconnection_imports_only_what_has_changed(mosquitto, cable, br
     assert await retained(mosquitto) == {"door": b"open", "lamp": b"off"}
 
 
+@pytest.mark.parametrize("has_lost_spare", [False, True])
+async def test_a_bridge_that_was_cut_off_from_its_spare_repeats_deletions_and_warns(
+    mosquitto, cable, bridges, robot, monkeypatch, caplog, has_lost_spare
+):
+    await retain(mosquitto, {"alarm": b"on", "door": b"open", "lamp": b"off"})
+    bridge = await bridges(cable.address)
+    await bridges(cable.address, wait=False)
+    state = bridge._session._state
+    await until(lambda: state._spares)
+    async with robot.subscribe("") as messages:
+        assert {(await anext(messages)).topic for _ in range(3)} == {"alarm", "door", "lamp"}
+        cable.is_out = True
+        cable.reset()
+        await until(lambda: bridge._session is None)
+        await retain(mosquitto, {"alarm": b"", "lamp": b""})
+        await robot.wait_subscribed("lamp", timeout=60)
+        await robot.publish("lamp", b"on", keep=True)
+        await robot.flush(timeout=60)
+        if has_lost_spare:
+            with monkeypatch.context() as patch:
+                patch.setattr(state.route, "is_served_by", lambda _: False)
+                await until(lambda: not state._spares)
+            await until(lambda: state._spares)
+        cable.is_out = False
+        await until(lambda: bridge.is_synchronized)
+        await retain(mosquitto, {"door": b"shut"})
+        deleted = []
+        while (message := await anext(messages)).data != b"shut":
+            if message.deleted:
+                deleted.append(message.topic)
+    assert deleted == (["alarm"] if has_lost_spare else [])
+    assert ("cut off from its spare" in caplog.text) == has_lost_spare
+    await becomes_retained(mosquitto, {"door": b"shut", "lamp": b"on"})
+
+
 @pytest.mark.parametrize("is_quick", [False, True])
 async def test_the_messages_of_a_restarted_broker_stay_or_return(
     mosquitto, bridges, serve, connect, monkeypatch, tmp_path, is_quick

@@ -37,6 +37,8 @@ detection of a failure."""
 _HOLD_TIME = 10.0
 """Seconds for which messages are held while the connection is down. After that they are dropped, since they may be
 commands."""
+_MAX_SILENCE = 65.0
+"""Seconds for which a silent outage can go unnoticed: twice the client's keep-alive, and a margin."""
 
 
 class Bridge:
@@ -156,6 +158,8 @@ class Bridge:
                 _log.warning("connected to the MQTT broker %s", address)
                 self._losses.report()
             last_reason = ""
+            if state.spare_lost_at > self._disconnected_at - _MAX_SILENCE:
+                state.may_have_been_replaced = True
             self._session = session
             self._connected.set()
 

@@ -8,6 +8,7 @@ by a value that is newer than its import.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -83,6 +84,8 @@ class BridgeState:
         stale: topics whose retained message may differ from the kept value.
         members: hex uuids of the current and recent members of the mesh.
         suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
+        spare_lost_at: the monotonic time at which a spare bridge last left the mesh.
+        may_have_been_replaced: whether a spare may have been active since the last complete import.
     """
 
     def __init__(self, node: Node, route: BridgeRoute, site: str, losses: LossLog) -> None:
@@ -100,6 +103,9 @@ class BridgeState:
         self.has_stale = asyncio.Event()
         self.members: BoundedTable[str, None] = BoundedTable(_MAX_MEMBERS)
         self.suspects: Counter[int] = Counter()
+        self._spares: set[UUID] = set()
+        self.spare_lost_at = -math.inf
+        self.may_have_been_replaced = False
 
     def mark_stale(self, topics: Iterable[str]) -> None:
         """Schedule a check of the retained messages on some topics."""
@@ -112,6 +118,7 @@ class BridgeState:
         peers = self.node.peers()
         present = {self.node.uuid, *(peer.uuid for peer in peers)}
         self.successors.update(peers)
+        self._update_spares({peer.uuid for peer in peers if self.route.is_served_by(peer)})
         for uuid in present:
             self.members[uuid.hex] = None
         for node, topics in self.kept.remove_absent(present).items():
@@ -120,6 +127,18 @@ class BridgeState:
         if entered := present - self._present:
             self.stored.expect(self.kept.stored_topics(entered))  # Their last words were false.
         self._present = present
+
+    def _update_spares(self, spares: set[UUID]) -> None:
+        if self._spares - spares:
+            self.spare_lost_at = time.monotonic()
+        has_returned = any(uuid.hex in self.members for uuid in spares - self._spares)
+        if has_returned and self.imported:
+            _log.warning(
+                "this bridge was cut off from its spare. If the spare took over, subscribers may briefly get "
+                "outdated retained messages of the MQTT broker %s again",
+                self.route.address,
+            )
+        self._spares = spares
 
     def is_own(self, mark: Mark) -> bool:
         """Whether a known bridge of this mesh made a mark."""
@@ -232,8 +251,7 @@ class Session:
         await self._settle()
         self._has_started.set()
         state = self._state
-        # What the broker has not sent again was cleared while the bridge was disconnected.
-        await state.forget_imported(state.imported.keys() - self._confirmed)
+        await self._remove_vanished()
         state.stale.clear()
         topics = {*state.kept, *state.held_deletions, *self._retained}
         if self._was_refused:  # Brokers that refuse wildcards often allow single topics.
@@ -246,6 +264,24 @@ class Session:
             await state.has_stale.wait()
             self._is_syncing = True
             await self._refresh_stale()
+
+    async def _remove_vanished(self) -> None:
+        """Remove the imported messages that the broker has not sent again, because it no longer retains them."""
+        state = self._state
+        if state.may_have_been_replaced:
+            # Values that have waited for this connection are recorded meanwhile, so that no deletion ends them.
+            await self._round_trip(self.client.unsubscribe())
+        for topic in list(state.imported):
+            if topic in self._confirmed or topic not in state.imported:
+                continue
+            has_mesh_value = state.kept.newest(topic) is not None or state.stored.is_pending(topic)
+            if state.may_have_been_replaced and not has_mesh_value:
+                # Subscribers may have got the spare's deletion, and then this bridge's old message again.
+                await state.node.publish(topic, b"", keep=True, encoding="any", properties={DELETED: "1"})
+                self._finish_deletion(topic)
+            else:
+                await state.forget_imported([topic])
+        state.may_have_been_replaced = False
 
     async def _subscribe(self) -> None:
         self._is_importing = True
@@ -500,13 +536,18 @@ class Session:
             topic, message.payload, keep=message.retain, encoding="any", properties=properties
         )
         if is_cleared:
-            hand_over_deletion(state.node, topic)
-            state.kept.refuse_stored(topic, time.time_ns())
-            state.imported.pop(topic, None)
-            self._confirmed.discard(topic)
+            self._finish_deletion(topic)
         elif message.retain:
             state.imported[topic] = imported
             self._confirmed.add(topic)
+
+    def _finish_deletion(self, topic: str) -> None:
+        """Pass on a deletion that has just been published in the mesh."""
+        state = self._state
+        hand_over_deletion(state.node, topic)
+        state.kept.refuse_stored(topic, time.time_ns())
+        state.imported.pop(topic, None)
+        self._confirmed.discard(topic)
 
 
 def _suspect_key(message: Outgoing) -> int:
