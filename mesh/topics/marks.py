@@ -42,6 +42,7 @@ SUCCEEDS: Final = "$covey/succeeds"
 MQTT_WILL: Final = "$covey/will"
 MQTT_RETAIN: Final = "$covey/retain"
 """An MQTT broker sets these on its clients' wills, and on retained messages."""
+_MQTT_EXPIRY = "message-expiry"
 _UNDATED = "now"
 _MAX_DIGITS = 18
 """Any publisher can set a mark, so longer numbers are truncated to fit into 63 bits."""
@@ -98,6 +99,12 @@ def replaced_timestamp(encoding: int, content: bytes) -> int:
 def is_retained_content(encoding: int, content: bytes) -> bool:
     """Return whether a message's encoding byte and content are those of a broker's retained message."""
     return MQTT_RETAIN in _marks_in(encoding, content)
+
+
+def is_expiring_value(encoding: int, content: bytes) -> bool:
+    """Return whether a message's encoding byte and content are those of a kept value with an MQTT expiry interval."""
+    marks = _marks_in(encoding, content)
+    return bool(encoding & KEEP) and _MQTT_EXPIRY in marks and DELETED not in marks
 
 
 def presumed_dead_in(encoding: int, content: bytes) -> str | None:
