@@ -55,6 +55,18 @@ async def test_an_older_kept_value_ends_with_its_publisher(tmp_path: Path, *, is
     )
 
 
+@pytest.mark.parametrize(("seconds_ago", "expected"), [(1, ["online"]), (90, [])])
+async def test_a_file_has_the_kept_values_of_a_publisher_that_exited_during_its_period(
+    tmp_path: Path, seconds_ago: int, expected: list[str]
+) -> None:
+    recent = RingBuffer(60, 1 << 20)
+    status = message("status", "online", keep=True)
+    recent.put([status], steady_time() - 99 * 10**9)
+    recent.note_exit(status.sender.uuid, steady_time() - seconds_ago * 10**9)
+    writer = await recent.save(tmp_path / "run.mcap", [], print)
+    assert [one.value async for one in covey.open_recording(*writer.paths)] == expected
+
+
 async def test_buffered_messages_survive_a_clock_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -233,6 +233,7 @@ async def _record_last(
                 Recorder(node, patterns.texts, buffer, exact=patterns.exact) as recorder,
                 asyncio.TaskGroup() as tasks,
             ):
+                tasks.create_task(_note_exits(node, buffer), name="exits")
                 if trigger is not None:
                     triggers = node.subscribe(trigger, exact=patterns.exact)
                     tasks.create_task(_watch(triggers, triggered), name="trigger")
@@ -268,6 +269,16 @@ async def _write_when_triggered(triggered: asyncio.Event, write: Callable[[], Aw
         await asyncio.sleep(_TRIGGER_GRACE)
         if triggered.is_set():
             await write()
+
+
+async def _note_exits(node: Node, buffer: RingBuffer) -> None:
+    """Tell the buffer when each peer exits."""
+    from covey.mesh.events import Exited
+    from covey.recording.clock import steady_time
+
+    async for event in node.events():
+        if isinstance(event, Exited):
+            buffer.note_exit(event.peer.uuid, steady_time())
 
 
 async def _watch(triggers: Subscription[Any], triggered: asyncio.Event) -> None:

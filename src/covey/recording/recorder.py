@@ -113,6 +113,8 @@ class RingBuffer:
         self._batches: deque[tuple[int, Sequence[TopicMessage[Any]], int]] = deque()
         self._kept: dict[str, TopicMessage[Any]] = {}
         """The latest kept value that has left the buffer, for each topic."""
+        self._exits: deque[tuple[int, UUID]] = deque()
+        """The nodes that exited during the buffered period, each with the time of its exit."""
 
     def put(self, messages: Sequence[TopicMessage[Any]], received: int) -> None:
         """Add messages, and remove those that are too old."""
@@ -125,8 +127,15 @@ class RingBuffer:
     def miss(self, count: int) -> None:
         """Do nothing: losses at the end of a recording come too late for `save`."""
 
+    def note_exit(self, uuid: UUID, now: int) -> None:
+        """Remember that a node exited, because its kept values still belong in a file that begins earlier."""
+        self._exits.append((now, uuid))
+        self.trim(now)
+
     def trim(self, now: int) -> None:
         """Evict messages that exceed the age or memory limit; `now` is in Unix nanoseconds."""
+        while self._exits and self._exits[0][0] < now - self._span:
+            self._exits.popleft()
         batches = self._batches
         while batches:
             is_expired = batches[0][0] < now - self._span
@@ -174,7 +183,7 @@ class RingBuffer:
         self.trim(now)
         batches = [(received, messages) for received, messages, _ in self._batches]
         older = list(self._kept.values())
-        senders = {uuid.int for uuid in running}
+        senders = {uuid.int for uuid in running} | {uuid.int for _, uuid in self._exits}
 
         def write() -> RecordingWriter:
             current = {
