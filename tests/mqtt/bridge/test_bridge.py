@@ -284,6 +284,22 @@ async def test_a_spare_bridge_neither_exports_nor_clears_imported_values(mosquit
     assert await retained(mosquitto) == {"lamp/state": b"on"}
 
 
+async def test_a_bridge_on_another_machine_recognizes_the_stored_values_of_its_mesh(
+    mosquitto, bridges, robot, loopback, tmp_path
+):
+    async with robot.keeper("target", tmp_path / "keeper.db"):
+        first = await bridges(mosquitto, site="first")
+        async with covey.Node("panel", interface=loopback) as panel:
+            await panel.wait_subscribed("target", count=2, timeout=60)
+            await panel.retain("target", b"21", timeout=60)
+        await becomes_retained(mosquitto, {"target": b"21"})
+        await first.stop()
+        second = await bridges(mosquitto, site="second")
+        assert not second._session._state.imported
+        await robot.clear("target", timeout=60)
+        await becomes_retained(mosquitto, {})
+
+
 async def test_all_retained_messages_enter_the_mesh(mosquitto, bridges):
     messages = {f"sensor/{number}/config": b"{}" for number in range(1500)}
     await retain(mosquitto, messages)
