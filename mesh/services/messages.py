@@ -407,7 +407,9 @@ def _encode_request(request: Request) -> bytes:
         flags |= _HAS_FOLLOWERS
     time_limit = _milliseconds(request.time_limit)
     tail = _CALL_TAIL.pack(request.encoding, flags, request.deadline, time_limit, len(request.properties))
-    waits = _milliseconds(request.waited).to_bytes(4) + _milliseconds(request.age or 0).to_bytes(4)
+    waits = _milliseconds(request.waited).to_bytes(4)
+    if request.age is not None:
+        waits += _milliseconds(request.age).to_bytes(4)
     return head + tail + request.properties + waits
 
 
