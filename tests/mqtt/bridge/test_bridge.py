@@ -296,6 +296,8 @@ async def test_a_bridge_on_another_machine_recognizes_the_stored_values_of_its_m
         await first.stop()
         second = await bridges(mosquitto, site="second")
         assert not second._session._state.imported
+        # A spare that is cut off with a keeper would otherwise revert or clear the active bridge's messages.
+        assert panel.uuid.hex not in second._session._state.members
         await robot.clear("target", timeout=60)
         await becomes_retained(mosquitto, {})
 

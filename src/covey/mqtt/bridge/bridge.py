@@ -129,7 +129,7 @@ class Bridge:
             # Retained messages are cleared if the mesh has no value for them, so all values must be known first.
             for message in await self._route.kept_values(self._node):
                 # The broker may retain the value from a bridge on another machine, and its publisher may have left.
-                state.members[message.publisher.uuid.hex] = None
+                state.inherited.add((message.topic, message.publisher.uuid.hex))
                 self._handle_kept(state, message)
             state.update_members()
             await run_until_one_ends(

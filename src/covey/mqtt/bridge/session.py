@@ -83,6 +83,7 @@ class BridgeState:
         held_deletions: by topic, deletions that are not sent, unless the retained message turns out to stay.
         stale: topics whose retained message may differ from the kept value.
         members: hex uuids of the current and recent members of the mesh.
+        inherited: the topic and the publisher's hex uuid of each value that the mesh had when this bridge took over.
         suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
         spare_lost_at: the monotonic time at which a spare bridge last left the mesh.
         may_have_been_replaced: whether a spare may have been active since the last complete import.
@@ -102,6 +103,7 @@ class BridgeState:
         self.stale: set[str] = set()
         self.has_stale = asyncio.Event()
         self.members: BoundedTable[str, None] = BoundedTable(_MAX_MEMBERS)
+        self.inherited: set[tuple[str, str]] = set()
         self.suspects: Counter[int] = Counter()
         self._spares: set[UUID] = set()
         self.spare_lost_at = -math.inf
@@ -143,6 +145,13 @@ class BridgeState:
     def is_own(self, mark: Mark) -> bool:
         """Whether a known bridge of this mesh made a mark."""
         return mark.mesh == self.node.mesh and mark.bridge in self.members
+
+    def is_inherited(self, topic: str, mark: Mark) -> bool:
+        """Whether another bridge has forwarded a value that this one found in the mesh.
+
+        That bridge does not become a member: if this one is cut off, it must not change the other's newer messages.
+        """
+        return mark.mesh == self.node.mesh and (topic, mark.node) in self.inherited
 
     async def forget_imported(self, topics: Iterable[str]) -> None:
         """Remove the broker's retained messages on these topics from the mesh."""
@@ -375,7 +384,9 @@ class Session:
     def _is_obsolete(self, topic: str) -> bool:
         """Whether the broker retains a message of this mesh, which no longer has a value on the topic."""
         mark = self._retained.get(topic)
-        if mark is None or mark.bridge not in self._state.members:
+        if mark is None:
+            return False
+        if mark.bridge not in self._state.members and not self._state.is_inherited(topic, mark):
             return False
         if self._state.kept.newest(topic) is not None:
             return False
@@ -474,6 +485,8 @@ class Session:
             topic = message.topic
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
             has_returned = self._recognize_bridge(marks, is_retained=bool(message.retain))
+            if message.retain and marks and state.is_inherited(topic, marks[-1]):
+                has_returned = True
             if message.retain:
                 self._observe(topic, marks[-1] if marks else _FOREIGN, is_cleared=not message.payload)
             if has_returned:
