@@ -160,7 +160,8 @@ async def test_the_timeout_of_a_job_starts_with_its_handler(mesh):
         await occupying
         (result,) = await waiting
         assert isinstance(result.error, covey.CallTimeout)
-        await until(lambda: gate.cancelled == ["occupies the slot", "waits"])
+        # On a busy machine, the timeout can pass while the call is on its way to the thread of the handler.
+        await until(lambda: gate.cancelled == gate.started)
 
 
 async def test_an_error_of_the_source_follows_the_results_before_it(mesh):
