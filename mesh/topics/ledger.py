@@ -520,7 +520,9 @@ class Ledger:
             self._note_death(state, message)
             self._rewind(state, message)
         if current is held:
-            is_known = previous is not None and _is_keepers_copy(previous, message)
+            # The reader's latest message is still the false last words that have hidden an awaited value.
+            is_shown = self._awaited.get(message.topic) is not previous
+            is_known = previous is not None and is_shown and _is_keepers_copy(previous, message)
             if not is_known:
                 self._overwritten.pop(message.topic, None)
             return not is_known
@@ -584,8 +586,9 @@ class Ledger:
             return
         if current.publisher.uuid != previous.publisher.uuid or is_retained(current):
             self._schedule_repeat(current)
-        elif current.encoding != _WITHOUT_DATA and MQTT_RETAIN in all_properties(current):
-            # Their author sends its value again, or a newer one. Only a broker may have handed it to another.
+        elif current.encoding != _WITHOUT_DATA and (current.stored or MQTT_RETAIN in all_properties(current)):
+            # Their author sends its value again, or a newer one, which a keeper's copy must not suppress. Only a broker
+            # may have handed the value to another.
             self._awaited[current.topic] = current
             if self._resend_timer is not None:
                 self._resend_timer.cancel()

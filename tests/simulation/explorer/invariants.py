@@ -268,7 +268,12 @@ class Invariants:
     def check_stored_last_words(self, stream, publisher):
         """A keeper's earlier runs have filled its file, so any run may have lost the publisher."""
         was_lost = any(run.losses[publisher.name] for run in self._scenario.runs.values())
-        if not (publisher.has_last_words or was_lost):
+        # "If it restarts and does not find the node, they become current."
+        restarted = [
+            run for run in self._scenario.runs.values() if run.is_keeper and run is not run.member.runs[0]
+        ]
+        is_missed = any(run.is_alive and publisher.name not in run.present for run in restarted)
+        if not (publisher.has_last_words or was_lost or is_missed):
             self._fail("last words", f"{stream} has stored last words of {publisher.name}")
 
     def check_replay(self, run):

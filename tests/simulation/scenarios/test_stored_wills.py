@@ -95,3 +95,27 @@ async def test_a_returning_keeper_discards_the_last_words_of_a_revoked_member(
     await asyncio.sleep(12)
     assert data(await keeper.run(keeper.node.get(TOPIC))) == [expected]
     assert (f"on {TOPIC!r} are discarded" in caplog.text) == (revoked == "exhibit")
+
+
+@pytest.mark.parametrize("reader", ["keeper", "display"])
+@simulated
+async def test_a_stored_value_returns_when_its_author_appears_after_all(world, tmp_path, reader):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.keeper()
+    exhibit = await museum.exhibit(always=False)
+    await asyncio.sleep(2)
+    await keeper.exit()
+    received = []
+
+    async def subscribe():
+        subscriber.node.subscribe(TOPIC).on_message(received.append)
+
+    with world.cut(exhibit.host, [museum.host("keeper"), museum.host("display")]):
+        subscriber = await museum.node(reader)
+        await subscriber.run(subscribe())
+        keeper = subscriber if reader == "keeper" else await museum.node("keeper")
+        await keeper.enter(keeper.call(keeper.node.keeper, "house/**", tmp_path / "keeper.db"))
+        await asyncio.sleep(12)
+        assert data(received) == [b"online", b"offline"]
+    await asyncio.sleep(30)
+    assert data(received) == [b"online", b"offline", b"online"]
