@@ -60,6 +60,8 @@ for event in ("connected", "disconnected", "published", "subscribed", "unsubscri
     )
 # This one expects no reason string, but our broker sends one.
 suite.Test.test_subscribe_failure = unittest.expectedFailure(suite.Test.test_subscribe_failure)
+# This one expects one copy with both identifiers. MQTT also allows a copy for each, which mosquitto sends too.
+suite.Test.test_subscription_identifiers = unittest.expectedFailure(suite.Test.test_subscription_identifiers)
 
 
 def load_tests(loader: unittest.TestLoader, _tests: Any, _pattern: Any) -> unittest.TestSuite:
