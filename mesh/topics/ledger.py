@@ -587,21 +587,23 @@ class Ledger:
         if current.publisher.uuid != previous.publisher.uuid or is_retained(current):
             self._schedule_repeat(current)
         elif current.encoding != _WITHOUT_DATA and (current.stored or MQTT_RETAIN in all_properties(current)):
-            # Their author sends its value again, or a newer one, which a keeper's copy must not suppress. Only a broker
-            # may have handed the value to another.
+            # Their author sends its value again, or a newer one, which a keeper's copy must not suppress.
             self._awaited[current.topic] = current
             if self._resend_timer is not None:
                 self._resend_timer.cancel()
             self._resend_timer = asyncio.get_running_loop().call_later(_RESEND_TIME, self._repeat_awaited)
 
     def _repeat_awaited(self) -> None:
-        """Repeat the values that their publishers have not sent again after their return."""
+        """Repeat the values that brokers have not sent again after their return.
+
+        A broker may have handed its value to another. Any other author that stays silent has forgotten its value.
+        """
         awaited = self._awaited
         self._awaited = {}
         self._resend_timer = None
         for topic, value in awaited.items():
             state = self._states.get(hash(topic))
-            if state is not None and state.current is value:
+            if state is not None and state.current is value and MQTT_RETAIN in all_properties(value):
                 self._schedule_repeat(value)
 
     def _set_values(self, state: _State, values: list[_Message]) -> None:

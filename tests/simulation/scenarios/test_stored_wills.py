@@ -97,14 +97,18 @@ async def test_a_returning_keeper_discards_the_last_words_of_a_revoked_member(
     assert (f"on {TOPIC!r} are discarded" in caplog.text) == (revoked == "exhibit")
 
 
+@pytest.mark.parametrize("forgets", [False, True])
 @pytest.mark.parametrize("reader", ["keeper", "display"])
 @simulated
-async def test_a_stored_value_returns_when_its_author_appears_after_all(world, tmp_path, reader):
+async def test_a_stored_value_returns_when_its_author_appears_after_all(world, tmp_path, reader, forgets):
     museum = Museum(world, tmp_path)
     keeper = await museum.keeper()
     exhibit = await museum.exhibit(always=False)
     await asyncio.sleep(2)
     await keeper.exit()
+    if forgets:
+        await exhibit.run(exhibit.node.forget(TOPIC))
+        await asyncio.sleep(400)  # By then, the author no longer remembers the deletion.
     received = []
 
     async def subscribe():
@@ -118,4 +122,4 @@ async def test_a_stored_value_returns_when_its_author_appears_after_all(world, t
         await asyncio.sleep(12)
         assert data(received) == [b"online", b"offline"]
     await asyncio.sleep(30)
-    assert data(received) == [b"online", b"offline", b"online"]
+    assert data(received)[2:] == ([] if forgets else [b"online"])
