@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import gc
-import marshal
+import pickle
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from operator import is_
-from typing import Any
+from typing import Any, NoReturn
 
 from msgspec import Struct
 from msgspec.structs import astuple, force_setattr
@@ -20,7 +20,7 @@ _CONTAINERS = (dict, *COLLECTIONS)
 _CONTAINER_SET = frozenset(_CONTAINERS)
 _BUILT_IN_TYPES = PLAIN_TYPES | _CONTAINER_SET
 _MANY_PARTS = 16
-"""Fewer parts are not given to `marshal`, because they may hold large buffers, which it would copy."""
+"""Fewer parts are searched faster than a `_TypeScanner` is created."""
 _MAX_SEARCH_DEPTH = 32
 """A value that is nested deeper may contain itself."""
 _CACHE_SIZE = 256
@@ -70,10 +70,11 @@ def may_hold_dataclass(value: Any) -> bool:
             return False
         kinds = set(map(type, level))
         if kinds <= _BUILT_IN_TYPES:
+            parts = gc.get_referents(*level)
             if len(level) < _MANY_PARTS:
-                level = gc.get_referents(*level)
+                level = parts
                 continue
-            if _is_built_in(level):
+            if _is_built_in(parts):
                 return False
 
         kinds_with_parts = set(filter(_has_parts, kinds))
@@ -95,11 +96,27 @@ def may_hold_dataclass(value: Any) -> bool:
     return True
 
 
+class _TypeScanner(pickle.Pickler):
+    """Walks a value in C, and stops at the first part that is not built in. Its output is discarded.
+
+    `marshal` would do that slightly faster, but it copies arrays and large `bytes`.
+    """
+
+    def reducer_override(self, part: object) -> NoReturn:
+        raise ValueError("not a built-in type")
+
+
+class _Sink:
+    write = len
+
+
 def _is_built_in(parts: list[Any]) -> bool:
-    """Return whether values consist only of built-in types and buffers, which `marshal` finds out in C."""
+    """Return whether values consist only of built-in types, and do not contain themselves."""
+    scanner = _TypeScanner(_Sink, pickle.HIGHEST_PROTOCOL)
+    scanner.fast = True  # This turns off the memo.
     try:
-        marshal.dumps(parts)
-    except ValueError:
+        scanner.dump(parts)
+    except (ValueError, RecursionError):
         return False
     return True
 

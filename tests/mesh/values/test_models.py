@@ -8,6 +8,7 @@ import json
 import pathlib
 import subprocess
 import sys
+import tracemalloc
 import uuid
 from typing import Annotated, Literal
 
@@ -17,6 +18,7 @@ import pytest
 
 from covey.errors import InvalidValue
 from covey.mesh.values.codec import Encoding, decode_value, decoder, encode_value, read_value
+from covey.mesh.values.parts import may_hold_dataclass
 from tests.lan.host import environment
 
 pytestmark = pytest.mark.needs("pydantic", "google.protobuf")
@@ -346,7 +348,8 @@ def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
         encode_value(value)
 
 
-def test_a_pydantic_dataclass_is_found_at_any_depth():
+@pytest.mark.parametrize("rows", [0, 100])
+def test_a_pydantic_dataclass_is_found_at_any_depth(rows):
     import pydantic
 
     @pydantic.dataclasses.dataclass(slots=True)
@@ -357,7 +360,21 @@ def test_a_pydantic_dataclass_is_found_at_any_depth():
     for _ in range(20):
         value = collections.OrderedDict(other=[1], inner=(value,))
         expected = {"other": [1], "inner": [expected]}
+        table = [{"cells": [number]} for number in range(rows)]
+        assert decode_value(*encode_value([*table, {"cells": [value]}])) == [*table, {"cells": [expected]}]
         assert decode_value(*encode_value(value)) == expected
+
+
+@pytest.mark.parametrize("make_buffer", [bytes, bytearray, numpy.zeros])
+def test_the_search_for_a_pydantic_dataclass_copies_no_large_buffer(make_buffer):
+    rows = [{"number": number, "images": [make_buffer(200_000)]} for number in range(20)]
+    tracemalloc.start()
+    try:
+        assert not may_hold_dataclass(rows)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 200_000
 
 
 def test_a_value_that_contains_itself_is_refused():
