@@ -12,14 +12,14 @@ import pytest
 
 from covey import Secret
 from tests.lan.behind_nat import two_sites
-from tests.lan.releases import CURRENT, LATEST, PREVIOUS, source_of, variables_for
+from tests.lan.releases import CURRENT, INTERMEDIATE, LATEST, PREVIOUS, source_of, variables_for
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.slow, pytest.mark.xdist_group("earlier releases")]
 
 PROGRAM = Path(__file__).parents[1] / "programs" / "any_release.py"
-COMMITS = {"current": CURRENT, "previous": PREVIOUS, "latest": LATEST}
+COMMITS = {"current": CURRENT, "previous": PREVIOUS, "intermediate": INTERMEDIATE, "latest": LATEST}
 """The commit that each member runs."""
 RELEASES = tuple(COMMITS)
 
@@ -41,12 +41,6 @@ def enroll(names, mode, folder):
         authority = CertificateAuthority(folder)
         for name in names:
             authority.member(name)
-
-
-def starting_with(release):
-    """Return all releases, rotated so that one comes first."""
-    index = RELEASES.index(release)
-    return RELEASES[index:] + RELEASES[:index]
 
 
 @pytest.fixture
@@ -120,7 +114,7 @@ async def check_numbers(members):
 async def check_goodbyes(members, staying):
     """Let all members but one leave in turn."""
     remaining = dict(members)
-    for leaving in starting_with(staying)[1:]:
+    for leaving in [name for name in members if name != staying]:
         member = remaining.pop(leaving)
         await member.write("leave\n")
         assert await member.wait() == 0, member.errors()
@@ -157,10 +151,12 @@ async def test_releases_go_on_in_order_after_an_outage(lan, start_mesh):
     await check_services_and_kept_values(members)
 
 
-@pytest.mark.parametrize("seed", ["current", "previous"])
-async def test_a_seed_of_any_release_relays_between_the_others_behind_nat(lan, start_mesh, seed):
+@pytest.mark.parametrize(
+    ("seed", "others"), [("current", ("previous", "latest")), ("previous", ("intermediate", "current"))]
+)
+async def test_a_seed_of_any_release_relays_between_the_others_behind_nat(lan, start_mesh, seed, others):
     # No reset here: a member behind NAT that stalls while its connection to the seed breaks counts as dead.
-    members = await start_mesh(dict(zip(starting_with(seed), two_sites(lan), strict=True)), "secret", seed)
+    members = await start_mesh(dict(zip((seed, *others), two_sites(lan), strict=True)), "secret", seed)
     await check_services_and_kept_values(members)
     await check_numbers(members)
     await check_goodbyes(members, staying=seed)
