@@ -112,9 +112,8 @@ class End:
         count = 0
         while count < len(messages):
             room = sender.bulk_room()
-            if (
-                room.messages <= 0 or room.max_size < LARGE
-            ):  # A bulk write would not tell which one is too large.
+            # A bulk write would not tell which message is too large.
+            if room.messages <= 0 or room.max_size < LARGE:
                 break
             count += sender.write_many(messages[count : count + room.messages])
         return count

@@ -149,9 +149,8 @@ def _fields_of(value: Any) -> dict[str, Any]:
     if hasattr(kind, "__pydantic_root_model__"):  # Every model has this attribute.
         fields: dict[str, Any] = vars(value)
         declared = _declared_fields(kind)
-        if not declared.issuperset(
-            fields
-        ):  # A row of SQLModel also has its relationships here, which are not sent.
+        # A row of SQLModel also has its relationships here, which are not sent.
+        if not declared.issuperset(fields):
             fields = {name: field for name, field in fields.items() if name in declared}
         extra = value.__pydantic_extra__
         return fields | {"__pydantic_extra__": extra} if extra else fields

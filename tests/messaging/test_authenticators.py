@@ -230,10 +230,10 @@ async def test_asking_for_the_sender_without_the_option_is_an_error() -> None:
 
 async def test_both_ends_log_a_refused_key_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     server = CurveKeys.generate()
-    stranger = CurveClient(CurveKeys.generate(), server.public)
+    unknown_client = CurveClient(CurveKeys.generate(), server.public)
     async with (
         bound(CurveServer(server, CertificateDirectory(tmp_path))) as pull,
-        Push(security=stranger, linger=0, reconnect_ivl=1) as push,
+        Push(security=unknown_client, linger=0, reconnect_ivl=1) as push,
     ):
         await push.connect(next(iter(pull._endpoints.bindings)))
         await until(lambda: push.statistics().handshakes_failed >= 3)

@@ -198,9 +198,8 @@ async def test_a_radio_reaches_a_dish_over_udp(endpoint: str) -> None:
         await soon(radio.wait_joined("g"))
         for number in range(500):
             await radio.send(b"%d" % number, group="g" if number % 2 else "h")
-            if (
-                number % 50 == 0
-            ):  # The DISH shares this event loop, and a default buffer holds only some 250 datagrams.
+            # The DISH shares this event loop, and a default buffer holds only some 250 datagrams.
+            if number % 50 == 0:
                 await asyncio.sleep(0)
         await radio.send(bytes(8190), group="g")
         for number in range(1, 500, 2):

@@ -39,9 +39,8 @@ class BurstPredictor:
     def begin(self) -> None:
         """End a burst, and predict the length of the next one."""
         self._lengths.append(self._length)
-        if (
-            self._predicted or self._length >= _MIN_PREDICTED
-        ):  # Another short burst cannot start a prediction.
+        # Another short burst cannot start a prediction.
+        if self._predicted or self._length >= _MIN_PREDICTED:
             usual = sorted(self._lengths)[1]  # The shortest may have been cut by the scheduler.
             self._predicted = usual if usual >= _MIN_PREDICTED else 0
         self._length = 0
