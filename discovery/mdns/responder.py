@@ -54,6 +54,11 @@ class LinkResponder(Zeroconf):
         if query.questions:
             self.async_send(query)
 
+    def drop_delayed_answers(self) -> None:
+        """Drop the answers that wait for their turn. After a goodbye, they would bring the service back."""
+        self.out_queue.queue.clear()
+        self.out_delay_queue.queue.clear()
+
     async def use(self, used: Sequence[Interface]) -> None:
         """Adapt to changed interfaces."""
         current = {(row.index, row.address) for row in used}

@@ -157,6 +157,7 @@ class Zone:
 
     async def _close(self) -> None:
         try:
+            self.zeroconf.drop_delayed_answers()
             await self.responder.async_close()
         finally:
             _zeroconf_log.removeFilter(self._should_log)
@@ -278,6 +279,7 @@ class Zone:
         """Announce the service on the muted links, under another name if its own is taken (RFC 6762, section 8)."""
         self.zeroconf.cache.async_remove_records(self.zeroconf.cached())
         if await self._is_taken(service, rounds=_PROBE_ROUNDS_ON_NEW_LINK):
+            self.zeroconf.drop_delayed_answers()
             goodbye = await self.responder.async_unregister_service(self._info(service))
             await goodbye
             self.zeroconf.muted.clear()

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from itertools import islice
 
 import pytest
-from zeroconf import Zeroconf
+from zeroconf import Zeroconf, current_time_millis
 from zeroconf._engine import AsyncEngine
 
 from covey.discovery.mdns import advertise
@@ -51,6 +51,22 @@ async def test_a_service_keeps_its_host_name_when_it_restarts(loopback):
         pass
     async with advertise("Porch", "_http._tcp", 81, interfaces=[loopback]) as second:
         assert (second.service.name, second.service.host) == ("Porch", first.service.host)
+
+
+@pytest.mark.integration
+async def test_no_delayed_answer_follows_a_goodbye(loopback, monkeypatch):
+    ttls = []
+
+    def record(out, *_):
+        ttls.extend(answer.ttl for answer, _ in out.answers)
+
+    async with advertise("Shed", "_http._tcp", 80, interfaces=[loopback]) as advertisement:
+        responder = advertisement._zone.zeroconf
+        (info,) = responder.registry.async_get_service_infos()
+        monkeypatch.setattr(responder, "async_send", record)
+        # A query's answer waits for 20 to 120 ms, which is less than the goodbyes take.
+        responder.out_queue.async_add(current_time_millis(), {info.dns_service(): set()})
+    assert set(ttls) == {0}
 
 
 @pytest.fixture
