@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import shutil
 import socket
+import sys
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
@@ -39,6 +40,16 @@ from tests.waiting import until
 pytestmark = pytest.mark.integration
 FILTERS = pytest.mark.parametrize("inward", ["#", "cmd/#"])
 """The bridge sees retained messages through its inward subscription, or else has to look them up."""
+HEATER = """
+import sys
+import covey.blocking as covey
+
+with covey.Node("heater", interface=sys.argv[1]) as node:
+    node.wait_subscribed("status", count=2, timeout=60)
+    node.last_words("status", b"offline")
+    node.publish("status", b"online", keep=True)
+    node.forever()
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -300,6 +311,24 @@ async def test_a_bridge_on_another_machine_recognizes_the_stored_values_of_its_m
         assert panel.uuid.hex not in second._session._state.members
         await robot.clear("target", timeout=60)
         await becomes_retained(mosquitto, {})
+
+
+async def test_a_bridge_on_another_machine_replaces_a_value_with_its_authors_stored_last_words(
+    mosquitto, bridges, robot, loopback, tmp_path
+):
+    async with robot.keeper("status", tmp_path / "keeper.db") as keeper:
+        first = await bridges(mosquitto, site="first")
+        heater = await Program.start([], [sys.executable, "-c", HEATER, loopback], environment())
+        try:
+            await becomes_retained(mosquitto, {"status": b"online"})
+            await until(lambda: keeper.stored == 1)
+            await first.stop()
+            heater.kill()
+        finally:
+            await heater.close()
+        await until(lambda: keeper.stored == 2)
+        await bridges(mosquitto, site="second")
+        await becomes_retained(mosquitto, {"status": b"offline"})
 
 
 async def test_all_retained_messages_enter_the_mesh(mosquitto, bridges):

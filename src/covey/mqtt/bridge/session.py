@@ -400,6 +400,8 @@ class Session:
             return imported is not None and imported.is_older_than(value) and not is_last_words(value)
         if (mark.node, mark.version) == _origin(value):  # The broker has this very value.
             return False
+        if is_last_words(value) and mark.node == value.publisher.uuid.hex:
+            return True  # They follow their author's values, although their timestamp is earlier.
         # An unknown bridge may be an earlier one of this mesh, or that of another mesh with the same name.
         return mark.bridge in self._state.members or mark.published < value.published
 
