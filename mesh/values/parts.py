@@ -65,17 +65,19 @@ def may_hold_dataclass(value: Any) -> bool:
     `gc=False`.
     """
     level = gc.get_referents(value) if type(value) in _CONTAINER_SET else [value]
+    is_scanned = False
     for depth in range(_MAX_SEARCH_DEPTH):
         if PLAIN_TYPES.issuperset(map(type, level)):
             return False
         kinds = set(map(type, level))
-        if kinds <= _BUILT_IN_TYPES:
+        if kinds <= _BUILT_IN_TYPES and not is_scanned:
             parts = gc.get_referents(*level)
             if len(level) < _MANY_PARTS:
                 level = parts
                 continue
             if _is_built_in(parts):
                 return False
+            is_scanned = True  # A deeper level would probably fail too, and may repeat its parts.
 
         kinds_with_parts = set(filter(_has_parts, kinds))
         if not kinds_with_parts:
@@ -111,12 +113,12 @@ class _Sink:
 
 
 def _is_built_in(parts: list[Any]) -> bool:
-    """Return whether values consist only of built-in types, and do not contain themselves."""
+    """Return whether values certainly consist only of built-in types."""
     scanner = _TypeScanner(_Sink, pickle.HIGHEST_PROTOCOL)
     scanner.fast = True  # This turns off the memo.
     try:
         scanner.dump(parts)
-    except (ValueError, RecursionError):
+    except Exception:  # Without a memo, it also fails for cycles, and for many frozensets.
         return False
     return True
 

@@ -377,6 +377,10 @@ def test_the_search_for_a_pydantic_dataclass_copies_no_large_buffer(make_buffer)
     assert peak < 200_000
 
 
+def test_the_search_for_a_pydantic_dataclass_passes_many_frozensets():
+    assert not may_hold_dataclass([{"roles": frozenset({"user", number})} for number in range(60)])
+
+
 def test_a_value_that_contains_itself_is_refused():
     import pydantic.dataclasses  # noqa: F401 - It turns on the search.
 
