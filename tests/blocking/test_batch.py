@@ -247,6 +247,15 @@ def test_a_regular_burst_is_batched_from_its_second_message_and_sent_by_its_last
     assert not any(longer[39:])
 
 
+def test_heartbeats_between_regular_bursts_leave_at_once_and_do_not_end_the_batching(cycles):
+    with covey.Pub() as sender:
+        for _ in range(8):
+            burst = cycles.held_in(sender, 40)
+            assert cycles.held_in(sender, 1) == [0]
+    assert max(burst) > 30
+    assert burst[-1] == 0
+
+
 def test_regular_bursts_arrive_in_order(publisher, cycles, monkeypatch):
     sender, receiver = publisher
     for length in [40] * 6 + [60, 1]:

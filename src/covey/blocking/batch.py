@@ -153,7 +153,7 @@ class Burst(list[Any]):
         if not self.limit:
             _, wait_ended = _last_wait.times
             if now - self.last_sent >= MAX_GAP or wait_ended > self.last_sent:
-                predictor.begin()
+                predictor.begin(ignores_single=True)
                 return False  # This may be a single message.
         remaining = predictor.remaining - len(self)
         if remaining <= 0:

@@ -36,8 +36,16 @@ class BurstPredictor:
         """The calls that are still expected in this burst; 0 or less if there is no prediction, or it was too low."""
         return self._predicted - self._length
 
-    def begin(self) -> None:
-        """End a burst, and predict the length of the next one."""
+    def begin(self, *, ignores_single: bool = False) -> None:
+        """End a burst, and predict the length of the next one.
+
+        Args:
+            ignores_single: whether a single call, such as a heartbeat, is no burst. That suits a caller that never
+                holds a burst's first message.
+        """
+        if ignores_single and self._length == 1:
+            self._length = 0
+            return
         self._lengths.append(self._length)
         # Another short burst cannot start a prediction.
         if self._predicted or self._length >= _MIN_PREDICTED:
