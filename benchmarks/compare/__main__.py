@@ -94,6 +94,8 @@ def _verdict(name: str, old: float, new: float) -> str | None:
 
 def _differences(old: dict[str, Any], new: dict[str, Any]) -> list[tuple[str, str]]:
     """Return a verdict and a description for each figure of one workload that differs."""
+    if "error" in new and "error" in old:
+        return [("same", f"both versions fail: {new['error']}")]
     if "error" in new:
         return [("WORSE", f"the new version fails: {new['error']}")]
     if "error" in old:
