@@ -24,7 +24,7 @@ from covey.errors import OptionError
 from covey.mesh.peer import Peer
 from covey.mesh.topics.dates import SAME_TIME
 from covey.mesh.topics.properties import DELETED
-from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress, session, stored
+from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress, marks, session, stored
 from covey.mqtt.bridge import bridge as bridge_module
 from covey.mqtt.bridge.client import close_paho
 from covey.mqtt.tls import client_context, own_certificate
@@ -329,6 +329,48 @@ async def test_a_bridge_on_another_machine_replaces_a_value_with_its_authors_sto
         await until(lambda: keeper.stored == 2)
         await bridges(mosquitto, site="second")
         await becomes_retained(mosquitto, {"status": b"offline"})
+
+
+async def retain_as_bridge(address, topic, payload, *, bridge, publisher):
+    """Retain a message as a bridge on another machine would, with a timestamp that is long past."""
+    about = Properties(PacketTypes.PUBLISH)
+    about.UserProperty = [
+        (marks._MESH, publisher.mesh),
+        (marks._MARK, f"other {bridge.hex} {publisher.uuid.hex} 1"),
+    ]
+    async with client(address, "none", protocol=paho.MQTTv5) as mqtt:
+        await until(mqtt.publish(topic, payload, 1, retain=True, properties=about).is_published)
+
+
+@FILTERS
+async def test_false_last_words_from_a_spare_that_was_cut_off_are_corrected(
+    mosquitto, bridges, robot, monkeypatch, inward
+):
+    active = await bridges(mosquitto, (inward,))
+    spare = await bridges(mosquitto, (inward,), wait=False)
+    await until(lambda: spare.node.uuid.hex in active._session._state.members)
+    await robot.publish("status", b"online", keep=True)
+    await becomes_retained(mosquitto, {"status": b"online"})
+    await retain_as_bridge(mosquitto, "status", b"offline", bridge=spare.node.uuid, publisher=robot)
+    if inward != "#":  # The bridge does not see that message until it looks it up.
+        monkeypatch.setattr(session, "_TAKEOVER_TIME", 0.1)
+        await spare.stop()
+    await becomes_retained(mosquitto, {"status": b"online"})
+
+
+async def test_a_spare_does_not_import_the_value_of_a_member_that_has_died_with_the_bridge(
+    mosquitto, bridges, loopback
+):
+    active = await bridges(mosquitto, site="first")
+    spare = await bridges(mosquitto, site="second", wait=False)
+    async with covey.Node("heater", interface=loopback) as heater:
+        await until(lambda: heater.uuid.hex in spare._met_as_spare)
+    await until(lambda: all(peer.name != "heater" for peer in spare.node.peers()))
+    await retain_as_bridge(mosquitto, "status", b"online", bridge=active.node.uuid, publisher=heater)
+    await retain(mosquitto, {"lamp": b"on"})
+    await active.stop()
+    await until(lambda: spare.is_synchronized)
+    assert spare._session._state.imported.keys() == {"lamp"}
 
 
 async def test_all_retained_messages_enter_the_mesh(mosquitto, bridges):

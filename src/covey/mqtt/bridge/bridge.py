@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError
 from covey.logs import get_logger
 from covey.mesh.topics.marks import is_deletion, is_last_words
@@ -21,7 +22,7 @@ from .client import BrokerClient
 from .kept import MAX_BYTES
 from .losses import LossLog
 from .route import BridgeRoute, digest, machine_id
-from .session import BridgeState, Session, is_mqtt_topic, marks_of
+from .session import MAX_MEMBERS, BridgeState, Session, is_mqtt_topic, marks_of
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -71,6 +72,7 @@ class Bridge:
         self._connected = asyncio.Event()
         self._disconnected_at = 0.0
         self._has_warned_of_delay = False
+        self._met_as_spare: BoundedTable[str, None] = BoundedTable(MAX_MEMBERS)
 
     @property
     def dropped(self) -> int:
@@ -108,13 +110,15 @@ class Bridge:
         _log.warning(
             "this bridge is a spare: another member, %r, serves the MQTT broker %s", peer.name, address
         )
-        while self._active_peer() is not None:  # noqa: ASYNC110 - The node has no condition for this.
+        while self._active_peer() is not None:
+            for member in self._node.peers():
+                self._met_as_spare[member.uuid.hex] = None
             await asyncio.sleep(_POLL_INTERVAL)
         _log.warning("this bridge takes over the MQTT broker %s", address)
 
     async def _work(self) -> None:
         """Forward messages until another member takes over."""
-        state = BridgeState(self._node, self._route, self._site, self._losses)
+        state = BridgeState(self._node, self._route, self._site, self._losses, self._met_as_spare)
         self._disconnected_at = time.monotonic()
         async with AsyncExitStack() as stack:
             forwarders = []

@@ -11,7 +11,7 @@ import asyncio
 import math
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from typing import TYPE_CHECKING, Any
 
 from covey.bounded import BoundedTable
@@ -65,11 +65,15 @@ _ROUND_TRIP_TIMEOUT = 3.0
 not stall it."""
 _TOPICS_PER_LOOKUP = 200
 """The topics that are refreshed in one step, which bounds the values in memory."""
-_MAX_MEMBERS = 10_000
+MAX_MEMBERS = 10_000
 """The members that are remembered. It only bounds the memory."""
 _MAX_DISCONNECTS = 3
 """A value is skipped once this many connections have ended with it as the first unacknowledged message. A broker may
 disconnect instead of refusing a message, but one or two breaks may be the network's."""
+_TAKEOVER_TIME = 30.0
+"""Seconds within which a spare that is cut off from the mesh has usually changed the broker's retained messages."""
+_STEP_DOWN_TIME = 3.0
+"""Seconds within which a spare that has returned to the mesh stops writing to the broker."""
 _MAX_EXPIRY = 0xFFFFFFFF
 _FOREIGN = Mark("", "", "", "", "")
 """The mark of a retained message from one of the broker's own clients."""
@@ -84,12 +88,15 @@ class BridgeState:
         stale: topics whose retained message may differ from the kept value.
         members: hex uuids of the current and recent members of the mesh.
         inherited: the topic and the publisher's hex uuid of each value that the mesh had when this bridge took over.
+        met_as_spare: hex uuids of the members that this bridge saw while it was a spare.
         suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
         spare_lost_at: the monotonic time at which a spare bridge last left the mesh.
         may_have_been_replaced: whether a spare may have been active since the last complete import.
     """
 
-    def __init__(self, node: Node, route: BridgeRoute, site: str, losses: LossLog) -> None:
+    def __init__(
+        self, node: Node, route: BridgeRoute, site: str, losses: LossLog, met_as_spare: Container[str]
+    ) -> None:
         self.node = node
         self.route = route
         self.site = site
@@ -102,10 +109,12 @@ class BridgeState:
         self.held_deletions: dict[str, TopicMessage[Any]] = {}
         self.stale: set[str] = set()
         self.has_stale = asyncio.Event()
-        self.members: BoundedTable[str, None] = BoundedTable(_MAX_MEMBERS)
+        self.members: BoundedTable[str, None] = BoundedTable(MAX_MEMBERS)
         self.inherited: set[tuple[str, str]] = set()
+        self.met_as_spare = met_as_spare
         self.suspects: Counter[int] = Counter()
         self._spares: set[UUID] = set()
+        self._check_all_at = math.inf
         self.spare_lost_at = -math.inf
         self.may_have_been_replaced = False
 
@@ -131,9 +140,17 @@ class BridgeState:
         self._present = present
 
     def _update_spares(self, spares: set[UUID]) -> None:
-        if self._spares - spares:
-            self.spare_lost_at = time.monotonic()
+        now = time.monotonic()
         has_returned = any(uuid.hex in self.members for uuid in spares - self._spares)
+        # A spare that is cut off may send the last words of nodes that are running.
+        if self._spares - spares:
+            self.spare_lost_at = now
+            self._check_all_at = now + _TAKEOVER_TIME
+        elif spares - self._spares and self.spare_lost_at > -math.inf:
+            self._check_all_at = now + _STEP_DOWN_TIME
+        elif now >= self._check_all_at:
+            self._check_all_at = math.inf
+            self.mark_stale(self.kept)
         if has_returned and self.imported:
             _log.warning(
                 "this bridge was cut off from its spare. If the spare took over, subscribers may briefly get "
@@ -152,6 +169,10 @@ class BridgeState:
         That bridge does not become a member: if this one is cut off, it must not change the other's newer messages.
         """
         return mark.mesh == self.node.mesh and (topic, mark.node) in self.inherited
+
+    def is_left_behind(self, mark: Mark) -> bool:
+        """Whether another bridge has forwarded the value of a member that this one met before it took over."""
+        return mark.mesh == self.node.mesh and mark.node in self.met_as_spare and not mark.is_relayed
 
     async def forget_imported(self, topics: Iterable[str]) -> None:
         """Remove the broker's retained messages on these topics from the mesh."""
@@ -487,8 +508,8 @@ class Session:
             topic = message.topic
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
             has_returned = self._recognize_bridge(marks, is_retained=bool(message.retain))
-            if message.retain and marks and state.is_inherited(topic, marks[-1]):
-                has_returned = True
+            if message.retain and marks and not has_returned:
+                has_returned = self._recognize_value(topic, marks[-1])
             if message.retain:
                 self._observe(topic, marks[-1] if marks else _FOREIGN, is_cleared=not message.payload)
             if has_returned:
@@ -517,6 +538,16 @@ class Session:
                 return True
         return False
 
+    def _recognize_value(self, topic: str, mark: Mark) -> bool:
+        """Return whether a retained message came from this mesh, although its bridge is unknown."""
+        state = self._state
+        if state.is_inherited(topic, mark):
+            return True
+        if not state.is_left_behind(mark):
+            return False
+        state.stored.expect([topic])  # A keeper may not have noticed its publisher's death yet.
+        return True
+
     def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
         """Record what the broker retains now."""
         is_known = topic in self._retained or topic in self._confirmed
@@ -529,6 +560,15 @@ class Session:
                 self._state.mark_stale([topic])
         elif self._route.outward_pattern(topic) is not None:
             self._retained[topic] = mark
+            if self._is_importing and self._route.is_inward(topic) and self._is_reverted(topic, mark):
+                self._state.mark_stale([topic])
+
+    def _is_reverted(self, topic: str, mark: Mark) -> bool:
+        """Whether a bridge has sent an earlier message of a running node, such as its false last words."""
+        value = self._state.kept.newest(topic)
+        if value is None or value.stored or mark.bridge not in self._state.members:
+            return False
+        return mark.node == value.publisher.uuid.hex and mark.published < value.published
 
     async def _import(self, message: MQTTMessage) -> None:
         state = self._state
