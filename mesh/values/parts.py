@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import gc
 import pickle
 from collections import deque
@@ -16,7 +17,9 @@ from msgspec.structs import astuple, force_setattr
 from .models import COLLECTIONS, PLAIN_TYPES, SCALAR_TYPES, is_pydantic
 
 _SEQUENCES = (*COLLECTIONS, deque)
-_CONTAINERS = (dict, *COLLECTIONS)
+_DICTS = (dict, getattr(builtins, "frozendict", dict))
+"""Python has `frozendict` from 3.15 on."""
+_CONTAINERS = (*_DICTS, *COLLECTIONS)
 _CONTAINER_SET = frozenset(_CONTAINERS)
 _BUILT_IN_TYPES = PLAIN_TYPES | _CONTAINER_SET
 _MANY_PARTS = 16
@@ -29,7 +32,7 @@ _CACHE_SIZE = 256
 
 def parts_of(value: Any) -> Iterable[Any]:
     """Return the items of a container, the keys and values of a dict, or the fields of an object."""
-    if isinstance(value, dict):
+    if isinstance(value, _DICTS):
         return [*value, *value.values()]
     if isinstance(value, _SEQUENCES):
         return value
@@ -199,12 +202,13 @@ def _copy_with(original: Any, parts: list[Any]) -> Any:
     if isinstance(original, _SEQUENCES):
         base = next(kind for kind in _SEQUENCES if isinstance(original, kind))
         return getattr(original, "_make", base)(parts)  # Named tuples have `_make`.
-    changed = copy(original)
-    if isinstance(original, dict):
+    if isinstance(original, _DICTS):
+        changed = copy(original) if isinstance(original, dict) else {}
         changed.clear()
         for key, item in zip(parts[: len(original)], parts[len(original) :], strict=True):
             changed[key] = item
         return changed
+    changed = copy(original)
     assign = force_setattr if isinstance(original, Struct) else object.__setattr__
     for name, field in zip(_fields_of(original), parts, strict=True):
         assign(changed, name, field)

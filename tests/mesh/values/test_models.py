@@ -1,5 +1,6 @@
 """pydantic models and protobuf messages work wherever a dataclass does."""
 
+import builtins
 import collections
 import dataclasses
 import datetime
@@ -349,7 +350,8 @@ def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
 
 
 @pytest.mark.parametrize("rows", [0, 100])
-def test_a_pydantic_dataclass_is_found_at_any_depth(rows):
+@pytest.mark.parametrize("mapping", [collections.OrderedDict, getattr(builtins, "frozendict", dict)])
+def test_a_pydantic_dataclass_is_found_at_any_depth(rows, mapping):
     import pydantic
 
     @pydantic.dataclasses.dataclass(slots=True)
@@ -358,7 +360,7 @@ def test_a_pydantic_dataclass_is_found_at_any_depth(rows):
 
     value, expected = Register(16), {"address": "0x10"}
     for _ in range(20):
-        value = collections.OrderedDict(other=[1], inner=(value,))
+        value = mapping(other=[1], inner=(value,))
         expected = {"other": [1], "inner": [expected]}
         table = [{"cells": [number]} for number in range(rows)]
         assert decode_value(*encode_value([*table, {"cells": [value]}])) == [*table, {"cells": [expected]}]
