@@ -358,19 +358,29 @@ async def test_false_last_words_from_a_spare_that_was_cut_off_are_corrected(
     await becomes_retained(mosquitto, {"status": b"online"})
 
 
+@FILTERS
 async def test_a_spare_does_not_import_the_value_of_a_member_that_has_died_with_the_bridge(
-    mosquitto, bridges, loopback
+    mosquitto, bridges, loopback, monkeypatch, inward
 ):
-    active = await bridges(mosquitto, site="first")
-    spare = await bridges(mosquitto, site="second", wait=False)
+    active = await bridges(mosquitto, (inward,), site="first")
+    spare = await bridges(mosquitto, (inward,), site="second", wait=False)
     async with covey.Node("heater", interface=loopback) as heater:
         await until(lambda: heater.uuid.hex in spare._met_as_spare)
     await until(lambda: all(peer.name != "heater" for peer in spare.node.peers()))
     await retain_as_bridge(mosquitto, "status", b"online", bridge=active.node.uuid, publisher=heater)
-    await retain(mosquitto, {"lamp": b"on"})
+    await retain(mosquitto, {"cmd/lamp": b"on"})
     await active.stop()
     await until(lambda: spare.is_synchronized)
-    assert spare._session._state.imported.keys() == {"lamp"}
+    assert spare._session._state.imported.keys() == {"cmd/lamp"}
+
+    # Each lookup of that value must not cause another one.
+    lookups = []
+    monkeypatch.setattr(spare._session._state.stored, "expect", lookups.append)
+    spare._session._state.mark_stale(["status"])
+    await retain_as_bridge(mosquitto, "status", b"online", bridge=active.node.uuid, publisher=heater)
+    await retain(mosquitto, {"cmd/fan": b"on"})
+    await until(lambda: "cmd/fan" in spare._session._state.imported and spare.is_synchronized)
+    assert not lookups
 
 
 async def test_all_retained_messages_enter_the_mesh(mosquitto, bridges):

@@ -545,7 +545,10 @@ class Session:
             return True
         if not state.is_left_behind(mark):
             return False
-        state.stored.expect([topic])  # A keeper may not have noticed its publisher's death yet.
+        # A keeper may not have noticed its publisher's death yet. Asking at each arrival would never end, because the
+        # answer causes a lookup, or last words that an active bridge corrects.
+        if self._is_starting:
+            state.stored.expect([topic])
         return True
 
     def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
