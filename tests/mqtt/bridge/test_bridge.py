@@ -378,7 +378,8 @@ async def test_a_spare_does_not_import_the_value_of_a_member_that_has_died_with_
     monkeypatch.setattr(spare._session._state.stored, "expect", lookups.append)
     spare._session._state.mark_stale(["status"])
     await retain_as_bridge(mosquitto, "status", b"online", bridge=active.node.uuid, publisher=heater)
-    await retain(mosquitto, {"cmd/fan": b"on"})
+    # A later message shows that the member lives beyond a partition.
+    await retain_as_bridge(mosquitto, "cmd/fan", b"on", bridge=active.node.uuid, publisher=heater)
     await until(lambda: "cmd/fan" in spare._session._state.imported and spare.is_synchronized)
     assert not lookups
 

@@ -543,12 +543,10 @@ class Session:
         state = self._state
         if state.is_inherited(topic, mark):
             return True
-        if not state.is_left_behind(mark):
+        # What arrives later is from a member that is alive, and that only the broker still connects with this bridge.
+        if not (self._is_starting and state.is_left_behind(mark)):
             return False
-        # A keeper may not have noticed its publisher's death yet. Asking at each arrival would never end, because the
-        # answer causes a lookup, or last words that an active bridge corrects.
-        if self._is_starting:
-            state.stored.expect([topic])
+        state.stored.expect([topic])  # A keeper may not have noticed its publisher's death yet.
         return True
 
     def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
