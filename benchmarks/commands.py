@@ -24,7 +24,7 @@ from tests.lan import Host, Lan
 from tests.lan.host import environment
 
 _FLOOR = """
-import asyncio, logging, uuid, msgspec, nacl._sodium
+import asyncio, logging, uuid, msgspec, nacl.bindings
 from cryptography.hazmat.primitives.asymmetric import x25519
 from cryptography.hazmat.primitives.ciphers import aead
 """

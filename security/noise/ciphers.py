@@ -10,6 +10,9 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, Protocol
 
+from nacl import bindings
+from nacl.exceptions import CryptoError
+
 from covey.errors import HandshakeFailed, OptionError
 from covey.values import Value
 
@@ -110,8 +113,8 @@ def with_buffer_output(cipher: Callable[[bytes], Any]) -> Callable[[bytes], Aead
     return lambda key: CopyingAead(cipher(key))
 
 
-class SodiumAead:
-    """AES-256-GCM or ChaCha20-Poly1305 from libsodium, for handshakes.
+class BindingsAead:
+    """A cipher from PyNaCl's public bindings, which allocate their results.
 
     `cryptography` is faster for long messages, but takes 9 MB of memory, which most nodes thus never need.
 
@@ -120,65 +123,31 @@ class SodiumAead:
     """
 
     def __init__(self, name: str, key: bytes) -> None:
-        if len(key) != KEY_SIZE:
-            raise ValueError(f"a key must have {KEY_SIZE} bytes, not {len(key)}")
         self._key = key
-        self._encrypt = getattr(_lib, f"crypto_aead_{name}_encrypt")
-        self._decrypt = getattr(_lib, f"crypto_aead_{name}_decrypt")
+        self._encrypt: Callable[..., bytes] = getattr(bindings, f"crypto_aead_{name}_encrypt")
+        self._decrypt: Callable[..., bytes] = getattr(bindings, f"crypto_aead_{name}_decrypt")
 
     def encrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
-        sealed = bytearray(len(data) + TAG_SIZE)
-        associated = associated or b""
-        _check_short_nonce(nonce)
-        self._encrypt(
-            _pointer(sealed),
-            _NULL,
-            bytes(data),
-            len(data),
-            associated,
-            len(associated),
-            _NULL,
-            nonce,
-            self._key,
-        )
-        return bytes(sealed)
+        return self._encrypt(bytes(data), associated, nonce, self._key)
 
     def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
-        opened = bytearray(max(len(data) - TAG_SIZE, 0))
-        associated = associated or b""
-        _check_short_nonce(nonce)
-        if len(data) < TAG_SIZE:
-            raise InvalidTag
-        failed = self._decrypt(
-            _pointer(opened),
-            _NULL,
-            _NULL,
-            bytes(data),
-            len(data),
-            associated,
-            len(associated),
-            nonce,
-            self._key,
-        )
-        if failed:
-            raise InvalidTag
-        return bytes(opened)
-
-
-def _check_short_nonce(nonce: bytes) -> None:
-    if len(nonce) != _SHORT_NONCE_SIZE:
-        raise ValueError(f"a nonce must have {_SHORT_NONCE_SIZE} bytes, not {len(nonce)}")
+        try:
+            return self._decrypt(bytes(data), associated, nonce, self._key)
+        except (
+            CryptoError,
+            ValueError,
+        ) as error:  # A ciphertext that is shorter than its tag raises ValueError.
+            raise InvalidTag from error
 
 
 def _is_in_sodium(name: str) -> bool:
     """Whether libsodium has a cipher. Its AES needs the CPU's instructions."""
-    is_available = getattr(_lib, f"crypto_aead_{name}_is_available", lambda: name != "aes256gcm")
-    return hasattr(_lib, f"crypto_aead_{name}_encrypt") and bool(is_available())
+    return name != "aes256gcm" or (_lib is not None and bool(_lib.crypto_aead_aes256gcm_is_available()))
 
 
 def _handshake_aead(name: str, key: bytes) -> Aead:
     """Return the cipher that is cheapest to load."""
-    return CopyingAead(SodiumAead(name, key)) if _is_in_sodium(name) else _bulk_aead(name, key)
+    return CopyingAead(BindingsAead(name, key)) if _is_in_sodium(name) else _bulk_aead(name, key)
 
 
 def _bulk_aead(name: str, key: bytes) -> Aead:
@@ -188,7 +157,7 @@ def _bulk_aead(name: str, key: bytes) -> Aead:
     except (ImportError, OSError):
         if not _is_in_sodium(name):
             raise
-        return CopyingAead(SodiumAead(name, key))
+        return CopyingAead(BindingsAead(name, key))
     return with_buffer_output(AESGCM if name == "aes256gcm" else ChaCha20Poly1305)(key)
 
 
@@ -197,7 +166,6 @@ def needs_cryptography() -> bool:
     return fast_stream_cipher() != "AEGIS" or not _is_in_sodium("aes256gcm")
 
 
-_SHORT_NONCE_SIZE: Final = 12
 AEGIS_TAG_SIZE: Final = 32
 """The longer of the two tag sizes in RFC 10032, in bytes."""
 _KEY_SIZE: Final = 16
@@ -257,42 +225,9 @@ class Aegis:
         return size - AEGIS_TAG_SIZE
 
 
-class BindingsAegis:
-    """AEGIS-128L through PyNaCl's public bindings, the fallback for `Aegis`."""
-
-    def __init__(self, key: bytes) -> None:
-        self._key = key[:_KEY_SIZE]
-
-    def encrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
-        from nacl.bindings import crypto_aead_aegis128l_encrypt
-
-        return crypto_aead_aegis128l_encrypt(bytes(data), associated, nonce, self._key)
-
-    def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
-        from nacl.bindings import crypto_aead_aegis128l_decrypt
-        from nacl.exceptions import CryptoError
-
-        try:
-            return crypto_aead_aegis128l_decrypt(bytes(data), associated, nonce, self._key)
-        except CryptoError as error:
-            raise InvalidTag from error
-
-
-@functools.cache
-def has_aegis() -> bool:
-    """Whether this PyNaCl has AEGIS."""
-    if _lib is not None:
-        return True
-    try:
-        from nacl.bindings import crypto_aead_aegis128l_encrypt  # noqa: F401
-    except (ImportError, AttributeError):
-        return False
-    return True
-
-
 def new_aegis(key: bytes) -> Aead:
     """Return the fastest implementation of AEGIS available."""
-    return Aegis(key) if _lib is not None else CopyingAead(BindingsAegis(key))
+    return Aegis(key) if _lib is not None else CopyingAead(BindingsAead("aegis128l", key[:_KEY_SIZE]))
 
 
 _AES_ARCHITECTURES = frozenset({"x86_64", "amd64", "arm64"})
@@ -311,7 +246,7 @@ def fast_stream_cipher() -> str:
 
     Without these instructions, AEGIS is many times slower, and its timing leaks information about the key.
     """
-    return "AEGIS" if fast_cipher() == "AESGCM" and has_aegis() else "ChaChaPoly"
+    return "AEGIS" if fast_cipher() == "AESGCM" else "ChaChaPoly"
 
 
 @functools.cache
@@ -397,8 +332,6 @@ class Suite(Value):
 
 def suite_by_names(cipher: str, hash_name: str) -> Suite:
     """Return the suite with these names. Raises OptionError if a name is unknown."""
-    if cipher == "AEGIS" and not has_aegis():
-        raise OptionError("cipher", "AEGIS needs PyNaCl 1.6 or later")
     for option, name, known in (("cipher", cipher, _CIPHERS), ("hash", hash_name, _HASHES)):
         if name not in known:
             raise OptionError(option, f"must be one of {', '.join(known)}; got {name!r}")
@@ -409,9 +342,7 @@ def suite_by_codes(codes: bytes) -> Suite | None:
     """Return the suite for the two bytes in HELLO, or None if one is unknown."""
     for cipher, (_, records) in _CIPHERS.items():
         for hash_name, code in _HASHES.items():
-            if bytes((records.code, code)) != codes:
-                continue
-            if cipher != "AEGIS" or has_aegis():
+            if bytes((records.code, code)) == codes:
                 return suite_by_names(cipher, hash_name)
     return None
 

@@ -40,7 +40,6 @@ _CONNECTING = (
     "covey.mesh.zre",
     "covey.discovery.mdns",
     "cryptography",
-    "nacl.bindings",
     "zeroconf",
 )
 """Modules that a node does not need for discovery."""

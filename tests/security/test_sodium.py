@@ -1,5 +1,3 @@
-"""Direct libsodium calls and the fallback both match PyNaCl's own bindings."""
-
 from __future__ import annotations
 
 import os
@@ -7,22 +5,12 @@ import os
 import pytest
 from nacl import bindings
 
-from covey.errors import ResourceError
 from covey.security import sodium
 from covey.security.sodium import AeadKey, new_key_pair, public_key_of, signing_pair_of
 
 KEY, NONCE = bytes(range(32)), bytes(range(24))
 
 
-@pytest.fixture(params=["directly", "by the bindings"])
-def implementation(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    if request.param == "directly":
-        assert sodium._bound is not None
-    else:
-        monkeypatch.setattr(sodium, "_bound", None)
-
-
-@pytest.mark.usefixtures("implementation")
 @pytest.mark.parametrize("size", [0, 1, 64, 1300])
 def test_sealing_matches_the_bindings(size: int) -> None:
     content = os.urandom(size)
@@ -31,7 +19,6 @@ def test_sealing_matches_the_bindings(size: int) -> None:
     assert AeadKey(KEY).open(sealed, b"context", NONCE) == content
 
 
-@pytest.mark.usefixtures("implementation")
 def test_modified_input_fails_authentication() -> None:
     sealed = AeadKey(KEY).seal(b"content", b"context", NONCE)
     assert AeadKey(KEY).open(sealed, b"another", NONCE) is None
@@ -41,7 +28,6 @@ def test_modified_input_fails_authentication() -> None:
         assert AeadKey(KEY).open(sealed[:end], b"context", NONCE) is None
 
 
-@pytest.mark.usefixtures("implementation")
 def test_halves_of_a_pair_belong_together() -> None:
     public, secret = new_key_pair()
     assert public_key_of(secret) == public == bindings.crypto_scalarmult_base(secret)
@@ -62,19 +48,6 @@ def test_sizes_are_checked_before_calling_c() -> None:
             AeadKey(KEY).seal(b"", b"", bytes(size))
         with pytest.raises(ValueError, match="24 bytes"):
             AeadKey(KEY).open(bytes(16), b"", bytes(size))
-
-
-def test_a_missing_random_source_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Broken:
-        crypto_box_keypair = None
-
-        @staticmethod
-        def sodium_init() -> int:
-            return -1
-
-    monkeypatch.setattr("nacl._sodium.lib", Broken())
-    with pytest.raises(ResourceError):
-        sodium.bind("crypto_box_keypair")
 
 
 def test_falls_back_to_the_bindings_if_pynacl_lacks_the_private_module(

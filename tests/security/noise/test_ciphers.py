@@ -3,6 +3,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from covey.security.noise.ciphers import (
     AEGIS_TAG_SIZE,
     Aegis,
-    BindingsAegis,
+    BindingsAead,
     CopyingAead,
     suite_by_names,
     tag_errors,
@@ -56,9 +57,9 @@ def field_bytes(vector: dict[str, str], *names: str) -> bytes:
     return b"".join([bytes.fromhex(vector.get(name, "")) for name in names])
 
 
-@pytest.mark.parametrize("kind", [Aegis, BindingsAegis])
+@pytest.mark.parametrize("kind", [Aegis, partial(BindingsAead, "aegis128l")], ids=["direct", "bindings"])
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["name"])
-def test_aegis_matches_the_test_vector(vector: dict[str, str], kind: type[Aegis | BindingsAegis]) -> None:
+def test_aegis_matches_the_test_vector(vector: dict[str, str], kind) -> None:
     aead, nonce, associated = (
         kind(field_bytes(vector, "key")),
         field_bytes(vector, "nonce"),
