@@ -16,7 +16,7 @@ from typing import Any, get_args
 import msgspec
 
 from .models import origin_of
-from .tables import check_table
+from .tables import refuse_labels
 
 _ARRAY = 1
 _STRUCTURES = 2
@@ -120,6 +120,7 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
     """Return the type and content of the extension for an array; the elements are not copied."""
     import numpy
 
+    refuse_labels(type(value))
     array = numpy.asarray(value)
     dtype = array.dtype
     shape = array.shape
@@ -128,7 +129,6 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
     if numpy.ma.is_masked(value):
         raise TypeError("arrays with masked elements cannot be published; fill them, or send the mask, too")
     _check_elements(dtype)
-    check_table(value, array)
     elements = numpy.ascontiguousarray(array).reshape(-1).view("u1").data
     if dtype.names:
         header = msgspec.msgpack.encode((numpy.lib.format.dtype_to_descr(dtype), shape))
