@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from covey.discovery.etcd.records import RecordCodec
     from covey.discovery.relay.wire import HubSealing as RequestSeal
     from covey.discovery.tipc.core import ServiceNames
+    from covey.security.curve.keys import CurveKeys
     from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
     from covey.security.noise.security import NoiseServer
 
@@ -52,8 +53,8 @@ class SecretTrust(MeshTrust, Trust):
 
     has_ordered_numbers = False
 
-    def __init__(self, secret: Secret, mesh: str) -> None:
-        MeshTrust.__init__(self, secret, mesh)
+    def __init__(self, secret: Secret, mesh: str, keys: CurveKeys | None = None) -> None:
+        MeshTrust.__init__(self, secret, mesh, keys)
         Trust.__init__(self)
         secret.advance_rotation(time.time())
         self._used = secret.in_use

@@ -1,0 +1,102 @@
+"""The secret that an account creates for a mesh that it has not joined, so that no node is open by default.
+
+It is not a membership: every membership takes precedence. It becomes one once another machine or a device has it.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from hashlib import sha256
+from typing import Final
+
+from covey.errors import KeyFileError
+from covey.system.accounts import account, own_uid
+from covey.system.entries import make_folders, resolved
+from covey.system.files import locked
+
+from .member_files import SECRET_FILE, Store, make_folder, modes_in, stores, user_store
+from .secret import Secret
+
+_FOLDER: Final = ".own"
+_NAME_DIGITS: Final = 16
+_REMEDIES: Final = (
+    "set XDG_CONFIG_HOME to a writable folder, use the machine's membership (sudo covey join --system CODE), "
+    "or set COVEY_SECRET_FILE; COVEY_TRUST=open lets everybody on the network in"
+)
+
+
+def own_store() -> Store:
+    """Return the store of this account's own secrets.
+
+    Under sudo it is that of the invoking user, so that the programs of both meet, unless root has chosen a folder.
+    """
+    store = user_store()
+    root = account(0) if own_uid() == 0 else None
+    if root is None or store.path != os.path.join(root.home, ".config", "covey"):
+        return store
+    for other in stores():
+        home = os.path.dirname(os.path.dirname(other.path))
+        if other.scope == "sudo" and os.path.isdir(home):
+            return other
+    return store
+
+
+def own_secret_path(mesh: str) -> str:
+    """Return the path of this account's own secret for a mesh. The file may not exist."""
+    # Not every mesh name can be the name of a file.
+    name = sha256(mesh.encode(errors="surrogatepass")).hexdigest()[:_NAME_DIGITS]
+    return os.path.join(own_store().path, _FOLDER, name)
+
+
+def is_own_secret(secret: Secret) -> bool:
+    """Whether a secret was read from the file of an account's own secret."""
+    return os.path.basename(os.path.dirname(secret.path)) == _FOLDER
+
+
+def load_own_secret(mesh: str) -> Secret:
+    """Return this account's own secret for a mesh, and create it on first use.
+
+    Raises:
+        KeyFileError: it cannot be created or read.
+    """
+    path = own_secret_path(mesh)
+    if not os.path.lexists(path):
+        _create(path, mesh)
+    return Secret.load(path)
+
+
+def _create(path: str, mesh: str) -> None:
+    folder = os.path.dirname(path)
+    try:
+        make_folders(os.path.dirname(folder))
+        make_folders(folder)
+        with locked(folder):
+            if not os.path.lexists(path):
+                Secret.generate().save(path, overwrite=True)  # Only then is the write atomic.
+    except (OSError, KeyFileError) as error:
+        cause = error.reason if isinstance(error, KeyFileError) else (error.strerror or str(error)).lower()
+        reason = (
+            f"this account has not joined the mesh {mesh!r}, and cannot store a secret of its own ({cause})"
+        )
+        raise KeyFileError(folder, reason, _REMEDIES) from None
+
+
+def make_membership(mesh: str, secret: Secret) -> None:
+    """Turn this account's own secret into its membership, which `covey join` replaces only on request.
+
+    Does nothing for any other secret, or if the account has joined the mesh meanwhile.
+
+    Raises:
+        KeyFileError: the membership cannot be stored.
+        OptionError: the mesh's name cannot be the name of a folder.
+    """
+    if not is_own_secret(secret):
+        return
+    folder = make_folder(mesh, own_store())
+    with locked(folder):
+        if not modes_in(folder):
+            secret.save(os.path.join(folder, SECRET_FILE), overwrite=True)
+    # Others have this secret now, so the account must not return to it after `covey leave`.
+    with suppress(OSError), resolved(secret.path, follow=False) as entry:
+        os.unlink(entry.name, dir_fd=entry.folder)
