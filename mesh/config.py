@@ -64,7 +64,7 @@ SMALL_MESH = 16
 """Up to this many publishers, subscribers connect to all of them, so that no first message waits for a connection."""
 DEFAULT_MESH = "covey"
 TEST_PORT = "COVEY_TEST_PORT"
-"""The environment variable with the beacon port that `covey.testing` uses to isolate nodes."""
+"""The environment variable with the beacon port and the key that `covey.testing` uses to isolate nodes."""
 
 
 class NodeOptions(TypedDict, total=False):
@@ -162,6 +162,8 @@ class NodeConfig(Value):
     multicast: bool | None = None
     """Whether busy topics may be sent by multicast; None means only on links without Wi-Fi."""
     ports: PortRange = DEFAULT_PORTS
+    needs_own_secret: bool = False
+    """Whether `trust` has a random secret, which the account's own replaces when the node is entered."""
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
     small_mesh: int = SMALL_MESH

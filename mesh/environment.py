@@ -1,26 +1,24 @@
 """The one place where a node's settings are read, for commands, `Node`, `Node.from_environment` and `mesh://`.
 
 Arguments take precedence over `COVEY_*` variables, and variables over the stored memberships. An
-argument that is None counts as not given, and so does an empty variable. A mesh is open only if that was requested,
-or if none of the three sources has credentials for it.
+argument that is None counts as not given, and so does an empty variable. If none of the three sources has credentials,
+the account's own secret applies, so a mesh is open only on request.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from covey.errors import InterfaceError, OptionError
-from covey.logs import get_logger
+from covey.errors import OptionError
 from covey.security.member_files import (
     SYSTEM_VARIABLE,
     member_folder,
-    membership_advice,
     memberships,
-    searched_folders,
     secret_path,
     stored_modes,
 )
@@ -46,9 +44,8 @@ if TYPE_CHECKING:
     from covey.discovery.etcd.gateway import EtcdStore
     from covey.security.secret import Secret
 
+    from .trust.choice import Credentials
     from .trust_mode import Trust
-
-_node_log = get_logger("covey.mesh.node")
 
 VARIABLES: Final = {
     "mesh": "COVEY_MESH",
@@ -85,8 +82,8 @@ _FALSE: Final = ("0", "no", "false", "off", "n", "f")
 PLAYBACK_MESH: Final = "playback"
 """The default mesh of `covey play`, so that playing a recording cannot control live devices."""
 TEST_INTERFACES: Final = ("127.0.0.1",)
-active_test_ports: Final[list[int]] = []
-"""The ports of this process's open test networks, which stay in effect if a test clears the environment."""
+active_test_networks: Final[list[str]] = []
+"""The `current_test_network` values of this process, which stay in effect if a test clears the environment."""
 
 
 class MeshOptions(Value):
@@ -115,7 +112,7 @@ class MeshOptions(Value):
 
     def node_arguments(self) -> dict[str, Any]:
         """Load the credentials and return the arguments for `Node`. Raises like `TrustOptions.choice`."""
-        credentials = self.trust.choice(self.mesh)
+        credentials = load_credentials(self.trust, self.mesh)
         name = self.name if self.name_is_given else getattr(credentials, "name", self.name)
         mesh = self.mesh if self.mesh_is_given else None
         trust = "open" if credentials is None else credentials
@@ -150,10 +147,19 @@ def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | 
         EndpointError: an etcd endpoint is invalid.
         KeyFileError: the folder of the membership cannot be read.
     """
+    options = _read_options(given, passphrase)
+    if in_test_network():
+        # Commands also use these settings outside their node, for example to listen for MQTT clients.
+        return replace(options, interfaces=TEST_INTERFACES, seeds=(), gossip_connect=(), etcd=None)
+    return options
+
+
+def _read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | None = None) -> MeshOptions:
     named_mesh = _setting(given, "mesh")
     mesh = DEFAULT_MESH if named_mesh is None else checked_mesh(named_mesh)
     trust = read_trust(mesh, given, passphrase)
-    options = MeshOptions(
+    evasive, expired = _read_timings(given)
+    return MeshOptions(
         name=checked_name(given.get("name")),
         mesh=mesh,
         trust=trust,
@@ -164,17 +170,13 @@ def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | 
         gossip_connect=_list_setting(given, "gossip_connect"),
         etcd=_read_etcd(given),
         relay=_switch_setting(given, "relay") is not False,
-        multicast=read_multicast(given.get("multicast")),
+        multicast=_read_multicast(given.get("multicast")),
         ports=read_ports(given.get("ports")),
-        evasive=_seconds_setting(given, "evasive"),
-        expired=_seconds_setting(given, "expired"),
+        evasive=evasive,
+        expired=expired,
         name_is_given=bool(given.get("name")),
         mesh_is_given=named_mesh is not None,
     )
-    if in_test_network():
-        # Commands also use these settings outside their node, for example to listen for MQTT clients.
-        return replace(options, interfaces=TEST_INTERFACES, seeds=(), gossip_connect=(), etcd=None)
-    return options
 
 
 def read_trust(
@@ -211,6 +213,8 @@ def read_trust(
                 "trust", "--keys needs --pinned DIR (COVEY_PINNED), the folder with the members' public keys"
             )
         mode = _IMPLIED_MODES[present[0]] if present else _stored_mode(mesh)
+        if mode is None:
+            return TrustOptions("secret", is_own=True)
 
     if mode not in MODES:
         source = "must" if given.get("mode") is not None else f"{VARIABLES['mode']} must"
@@ -224,7 +228,8 @@ def read_trust(
     return TrustOptions(mode, keys=keys, passphrase=passphrase or _read_passphrase(), **paths)
 
 
-def _stored_mode(mesh: str) -> str:
+def _stored_mode(mesh: str) -> str | None:
+    """Return the security mode of the membership that applies; None if there is none."""
     modes = stored_modes(mesh)
     if len(modes) > 1:
         raise OptionError(
@@ -235,7 +240,7 @@ def _stored_mode(mesh: str) -> str:
     if modes:
         return modes[0]
     _refuse_garbled_search(mesh)
-    return "open"
+    return None
 
 
 def _refuse_garbled_search(mesh: str) -> None:
@@ -261,7 +266,7 @@ def _refuse_garbled_search(mesh: str) -> None:
 
 
 def _playback_secret() -> str | None:
-    """Return the secret file of this user's default mesh, so that its recordings are not played in the clear."""
+    """Return the secret file of this user's default mesh, so that all its members can watch a playback."""
     mesh = _setting({}, "mesh")
     if mesh in (None, PLAYBACK_MESH):
         mesh = DEFAULT_MESH
@@ -302,18 +307,24 @@ def _switch_setting(given: Mapping[str, Any], key: str) -> bool | None:
     return text in _TRUE if text else None
 
 
-def _seconds_setting(given: Mapping[str, Any], key: str) -> float | None:
-    value = _setting(given, key)
-    if not isinstance(value, str):
-        return value  # type: ignore[no-any-return]
+def _read_timings(given: Mapping[str, Any]) -> tuple[float | None, float | None]:
+    """Return `evasive` and `expired`. Each limits the other, so either argument overrides both variables."""
+    if given.get("evasive") is not None or given.get("expired") is not None:
+        return given.get("evasive"), given.get("expired")
+    return _seconds_variable("evasive"), _seconds_variable("expired")
+
+
+def _seconds_variable(key: str) -> float | None:
+    value = _setting({}, key)
+    if value is None:
+        return None
     try:
         return float(value)
     except ValueError:
         raise OptionError(key, f"{VARIABLES[key]} must be a number of seconds; got {value!r}") from None
 
 
-def read_multicast(given: object) -> bool | None:
-    """Return the `multicast` setting. Its variable also applies to `Node` itself, because it protects the network."""
+def _read_multicast(given: object) -> bool | None:
     if given not in (None, False, True):
         raise OptionError("multicast", f"must be True, False or None; got {given!r}")
     return _switch_setting({"multicast": given}, "multicast")
@@ -339,6 +350,15 @@ def _read_passphrase() -> Callable[[str], bytes] | None:
     return lambda _key_file: read_passphrase(path)
 
 
+def forget_variables() -> None:
+    """Make the nodes of this process independent of the user's mesh, for a demonstration or a benchmark.
+
+    The variables that limit a node's use of the network stay in effect.
+    """
+    for key in VARIABLES.keys() - {"multicast", "ports"}:
+        os.environ.pop(VARIABLES[key], None)
+
+
 # -- the arguments of `Node`
 
 
@@ -358,74 +378,79 @@ def arguments_from_environment(name: str | None, arguments: Mapping[str, Any]) -
         "evasive": given.get("evasive"),
         "expired": given.get("expired"),
     }
-    found = read_options(settings).node_arguments()
+    options = read_options(settings)
+    if options.trust.is_own:  # `Node` reads that secret when it is entered.
+        has_credentials = True
+        options = replace(options, trust=TrustOptions("open"))
+    found = options.node_arguments()
     if has_credentials:
         del found["trust"]
     return found | given
 
 
-def resolve_trust(
-    mesh: str | None, secret: Secret | None, trust: TrustChoice | None
-) -> tuple[str, Trust | None, tuple[str, ...]]:
-    """Return the mesh, its `Trust` (None if it is open) and the stored seeds for the arguments of `Node`.
+def read_node_options(
+    secret: Secret | None, trust: TrustChoice | None, **given: Any
+) -> tuple[MeshOptions, Trust | None]:
+    """Return the settings for the arguments of `Node`, and its `Trust`, which is None in an open mesh.
 
-    Without `secret` and `trust`, the security variables and stored memberships apply, so that no node is open by
-    omission. COVEY_MESH applies only if it selects a protected mesh in that way.
+    For the account's own secret, the `Trust` is provisional; see `with_own_secret`.
+
+    Args:
+        given: values for the keys of `VARIABLES`.
     """
-    is_chosen = secret is not None or trust is not None
-    if is_chosen and not isinstance(trust, str):  # A string names a mode, but has no credentials.
-        return *chosen_mode(mesh, secret, trust), ()
     check_arguments(secret, trust)
-    if mesh is None and trust is None:
-        named = _setting({}, "mesh")
-        if named is not None and read_trust(named, {}).mode != "open":
-            mesh = named
-    name = DEFAULT_MESH if mesh is None else checked_mesh(mesh)
-    options = read_trust(name, {"mode": trust})
-    if trust is not None:
-        # In `Node` itself, "secret" and "authority" always mean the stored membership.
-        options = replace(options, secret_file=None, authority=None)
-    return *chosen_mode(mesh, None, options.choice(name)), options.stored_seeds(name)
+    mode = trust if isinstance(trust, str) else None
+    credentials = secret if trust is None or isinstance(trust, str) else trust
+    given["mode"] = mode if credentials is None else "open"
+    given |= {key: () for key in ("seeds", "gossip_connect") if given[key] == ""}
+    if given["mesh"] is None:
+        given["mesh"] = getattr(credentials, "mesh", None)
+    # A node that is confined to an interface or a backend must not reach other machines through a server.
+    if given["interfaces"] is not None or given["discover"] is not None:
+        given |= {key: () for key in ("seeds", "gossip_connect", "etcd") if given[key] is None}
+    options = _read_options(given)
+
+    if options.trust.is_own:
+        from covey.security.secret import Secret
+
+        credentials = Secret.generate()
+    elif credentials is None:
+        if mode is not None:
+            # In `Node` itself, "secret" and "authority" always mean the stored membership.
+            stored = replace(options.trust, secret_file=None, authority=None)
+            options = replace(options, trust=stored, seeds=options.seeds or stored.stored_seeds(options.mesh))
+        credentials = options.trust.choice(options.mesh)
+    mesh, chosen = chosen_mode(options.mesh if options.mesh_is_given else None, None, credentials)
+    return replace(options, mesh=mesh), chosen
 
 
-def warn_if_ignored(config: NodeConfig, *, has_mesh: bool, has_interface: bool) -> None:
-    """Log a warning if a plain `Node` ignores a variable that puts commands into another mesh or network."""
-    if config.test_port:
-        return
-    ignored = []
-    if not has_mesh and _setting({}, "mesh") not in (None, config.mesh):
-        ignored.append(VARIABLES["mesh"])
-    pins = () if has_interface else _list_setting({}, "interfaces")
-    if pins and not _are_default_interfaces(pins):
-        ignored.append(VARIABLES["interfaces"])
-    for name in ignored:
-        _node_log.warning(
-            "Node() ignores %s=%s; to apply it, use Node.from_environment()", name, os.environ[name]
-        )
+def load_credentials(trust: TrustOptions, mesh: str) -> Credentials | None:
+    """Like `TrustOptions.choice`, but a test network's secret takes the place of the account's own."""
+    if trust.is_own and in_test_network():
+        from covey.security.secret import Secret
+
+        return Secret(sha256(current_test_network().encode()).digest())
+    return trust.choice(mesh)
 
 
-def _are_default_interfaces(pins: Sequence[str]) -> bool:
-    from covey.discovery.interfaces import current_interfaces
+def with_own_secret(config: NodeConfig) -> NodeConfig:
+    """Give the account's own secret to a node that has no credentials. The node keeps its keys and its id.
 
-    try:
-        return current_interfaces(pins) == current_interfaces()
-    except InterfaceError:
-        return False
+    This happens when it is entered, because a test may enter a node that was created at import time.
 
+    Raises:
+        KeyFileError: the secret cannot be created or read.
+    """
+    if not config.needs_own_secret:
+        return config
+    from covey.security.secret import Secret
 
-def warn_if_open(config: NodeConfig) -> None:
-    """Log a warning if a node runs without encryption, unless it is in a test network."""
-    if config.trust is not None or config.test_port:
-        return
-    mesh = config.mesh
-    invite = "covey invite --new" + ("" if mesh == DEFAULT_MESH else " --mesh NAME")
-    advice = membership_advice(mesh) or (
-        f"there is no membership in {searched_folders()}; protect it with `covey join`, a secret or keys, "
-        f"or with `{invite}` if it has no members yet"
-    )
-    _node_log.warning(
-        "mesh %r is open and unprotected: anybody on the network can read, join and forge; %s", mesh, advice
-    )
+    from .trust.secret import SecretTrust
+
+    secret = load_credentials(TrustOptions("secret", is_own=True), config.mesh)
+    assert isinstance(secret, Secret)
+    assert isinstance(config.trust, SecretTrust)
+    return replace(config, trust=SecretTrust(secret, config.mesh, config.trust.keys), needs_own_secret=False)
 
 
 def isolated(config: NodeConfig) -> NodeConfig:
@@ -450,6 +475,11 @@ def in_test_network() -> bool:
 
 def isolation_port() -> int:
     """Return the beacon port of the current test network; 0 outside `covey.testing`."""
-    if active_test_ports:
-        return active_test_ports[-1]
-    return int(os.environ.get(TEST_PORT) or 0)
+    return int(current_test_network().partition(":")[0] or 0)
+
+
+def current_test_network() -> str:
+    """Return `PORT:KEY` for the current test network, whose secret is derived from both; empty outside of one."""
+    if active_test_networks:
+        return active_test_networks[-1]
+    return os.environ.get(TEST_PORT, "")

@@ -39,24 +39,15 @@ _log = get_logger(__name__)
 
 def prepare_to_accept(connections: Connections, endpoint: str, offer: BoundName) -> None:
     """Let the mesh guard and watch the connections that a socket accepts under a name."""
-    if offer.security is not None:
-        _warn_of_ignored_authenticator(connections, endpoint, connections.security)
     NamedPaths.of(connections).meshes[endpoint] = offer.mesh
     connections.guards[endpoint, False] = lambda _pipe, peer: offer.permits(peer.user_id)
 
 
-def _warn_of_ignored_authenticator(
-    connections: Connections, endpoint: str, security: Security | None
-) -> None:
-    """Warn if `security`, which a protected mesh replaces with its own, would have refused some peers."""
+def has_authenticator(connections: Connections, endpoint: str, security: Security | None) -> bool:
+    """Whether `security` would refuse some peers."""
     pipe = connections.new_pipe(endpoint, connecting=False)
     pipe.security = security
-    if connections.link_settings(pipe).security.authenticator is not None:
-        _log.warning(
-            "%s ignores the socket's authenticator, because the mesh is protected and decides who may connect; "
-            "limit the members' certificates, or use a tcp:// endpoint",
-            endpoint,
-        )
+    return connections.link_settings(pipe).security.authenticator is not None
 
 
 class NamedPeers:
@@ -86,14 +77,16 @@ class NamedPeers:
         self._retry_delays: dict[str, float] = {}
         self._stop_following: Callable[[], None] = lambda: None
         self._is_scheduled = False
-        self._has_checked_security = False
 
     async def follow(self, service: NameService, node: object) -> None:
         """Start watching for bound sockets.
 
         Raises:
             CoveyError: discovery cannot start.
+            OptionError: the socket's authenticator cannot be applied.
         """
+        if has_authenticator(self.connections, self.endpoint, self.security):
+            await service.check_authenticator(self.endpoint, node)
         self.connections.guards[self.endpoint, True] = lambda pipe, _peer: self._is_permitted(pipe)
         self._stop_following = await service.follow(self.endpoint, node, self._found)
 
@@ -114,9 +107,6 @@ class NamedPeers:
             lacks_tcp = target.key not in self._bound and target.mesh.state_of(target.node) is NodeState.ALIVE
             if lacks_tcp:
                 self._warn_once(target, f"port {target.port}", target.mesh.likely_obstacle(target.node))
-        if not self._has_checked_security and any(target.security for target in self._bound.values()):
-            self._has_checked_security = True
-            _warn_of_ignored_authenticator(self.connections, self.endpoint, self.security)
         self.connections.recheck()
         self.schedule_assignment()
 

@@ -117,7 +117,7 @@ def stores() -> list[Store]:
         return found + machine
     if direct_invoking_uid() is not None:
         return [*found, behind_sudo, *machine]
-    # A user who is further away only prevents an open mesh, unless root has chosen a folder since.
+    # A user who is further away counts only if the machine has no membership, unless root has chosen a folder since.
     if found and found[0].path != os.path.join(home_folder(), ".config", "covey"):
         return found + machine
     return [*found, *machine, behind_sudo]
@@ -282,11 +282,6 @@ def membership_advice(mesh: str, *, for_python: bool = True) -> str:
     which = "it" if len(names) == 1 else "one"
     advice = f"{holder} is a member of {listed}: select {which} with --mesh {shell_command(names[0])}"
     return f"{advice} (in Python, mesh={names[0]!r})" if for_python else advice
-
-
-def searched_folders() -> str:
-    """Return the stores' folders, for messages."""
-    return " or ".join(store.path for store in stores())
 
 
 def seeds_of(mesh: str) -> tuple[str, ...]:

@@ -54,14 +54,19 @@ def is_own_secret(secret: Secret) -> bool:
     return os.path.basename(os.path.dirname(secret.path)) == _FOLDER
 
 
-def load_own_secret(mesh: str) -> Secret:
+def load_own_secret(mesh: str, *, may_create: bool = True) -> Secret:
     """Return this account's own secret for a mesh, and create it on first use.
+
+    Args:
+        may_create: if false, a missing secret is replaced by a random one that is not stored.
 
     Raises:
         KeyFileError: it cannot be created or read.
     """
     path = own_secret_path(mesh)
     if not os.path.lexists(path):
+        if not may_create:
+            return Secret.generate()
         _create(path, mesh)
     return Secret.load(path)
 

@@ -362,8 +362,8 @@ def _blockbuster() -> BlockBuster:
     modules = [import_module(name) for name in excluded]
     excluded_paths = tuple(getattr(module, "__path__", [module.__file__])[0] for module in modules)
     for function in blockbuster.functions.values():
-        # The constructor of `Node` reads this machine's membership, and warnings list the others.
-        function.can_block_in("environment.py", "resolve_trust")
+        # A starting node reads its membership or the account's own secret, and warnings list the others.
+        function.can_block_in("environment.py", ("read_node_options", "with_own_secret"))
         function.can_block_in("member_files.py", ("memberships", "stores"))
         function.can_block_in("covey/internals.py", "resume")  # The test's own task continues in it.
         function.can_block_in("system/select_thread.py", "interrupt")  # It waits only for a thread switch.

@@ -268,26 +268,25 @@ def test_pyzmq_programs_meet_by_name_in_the_mesh_of_the_environment(tmp_path: Pa
 
 
 @pytest.mark.parametrize("call", ["bind", "connect"])
-@pytest.mark.parametrize("has_allow_list", [False, True])
-async def test_an_allow_list_that_a_protected_mesh_ignores_causes_a_warning(
-    mesh: Mesh, call: str, has_allow_list: bool, caplog: pytest.LogCaptureFixture
+async def test_a_socket_raises_if_a_protected_mesh_would_ignore_its_authenticator(
+    mesh: Mesh, call: str
 ) -> None:
     node = await mesh.node("only")
-    nobody = covey.Asking(lambda _: False) if has_allow_list else None
-    security = covey.CurveServer(covey.CurveKeys.generate(), authenticator=nobody)
-    async with covey.Pull(node=node, security=security) as pull, covey.Push(node=node) as push:
+    keys = covey.CurveKeys.generate()
+    guarded = covey.CurveServer(keys, authenticator=covey.Asking(lambda _: False))
+    async with covey.Pull(node=node, security=guarded) as pull:
+        with pytest.raises(covey.OptionError, match="mesh://jobs cannot apply the socket's authenticator"):
+            await getattr(pull, call)("mesh://jobs")
+    async with covey.Pull(node=node, security=covey.CurveServer(keys)) as pull, covey.Push(node=node) as push:
         binding, connecting = (pull, push) if call == "bind" else (push, pull)
         await binding.bind("mesh://jobs")
         await connecting.connect("mesh://jobs")
         await push.send(b"job")
         assert await pull.recv() == b"job"
-    assert caplog.text.count("mesh://jobs ignores the socket's authenticator") == has_allow_list
 
 
-async def test_an_open_mesh_uses_the_security_of_the_socket_and_of_the_call(
-    mesh: Mesh, caplog: pytest.LogCaptureFixture
-) -> None:
-    node = await mesh.node("only", secret=None)
+async def test_an_open_mesh_uses_the_security_of_the_socket_and_of_the_call(mesh: Mesh) -> None:
+    node = await mesh.node("only", secret=None, trust="open")
     security = covey.PlainServer(covey.Passwords({"ann": "word"}))
     async with (
         covey.Pull(node=node, security=security, peer_info=True) as pull,
@@ -297,4 +296,3 @@ async def test_an_open_mesh_uses_the_security_of_the_socket_and_of_the_call(
         await push.connect("mesh://jobs", security=covey.PlainClient("ann", "word"))
         await push.send(b"job")
         assert (await pull.recv_message()).user_id == "ann"
-    assert "ignores" not in caplog.text

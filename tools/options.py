@@ -165,7 +165,7 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
         type=click.Choice(MODES),
         metavar="MODE",
         help="Security mode: open, secret, pinned or authority. Default: implied by the options below; else the"
-        " membership of the mesh (see `covey join`); else open.",
+        " membership of the mesh (see `covey join`); else this account's own secret.",
     ),
     _setting(
         "--secret-file", metavar="FILE", help="Trust nodes that have this secret (see `covey secret new`)."

@@ -119,6 +119,10 @@ class NameService(Protocol):
         """
         ...
 
+    async def check_authenticator(self, endpoint: str, node: object) -> None:
+        """Raise OptionError if a socket's own authenticator would not apply to the connections under a name."""
+        ...
+
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]
     ) -> Callable[[], None]:

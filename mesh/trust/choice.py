@@ -39,18 +39,26 @@ class TrustOptions(Value):
     """The folder of the membership; defaults to the stored one."""
     passphrase: Callable[[str], bytes] | None = None
     """Returns the passphrase of a key file."""
+    is_own: bool = False
+    """Whether there are no credentials, so that the account's own secret applies."""
+    may_create: bool = True
+    """Whether to create a missing own secret. Otherwise a random one is used, which no other node has either."""
 
     def chosen_mode(self) -> str:
         """Return the security mode: open, secret, pinned or authority."""
         return self.mode
 
     def choice(self, mesh: str) -> Credentials | None:
-        """Load the credentials for a mesh; return None in the open mode.
+        """Load the credentials for a mesh; return None in the open mode. The account's own secret is created if needed.
 
         Raises:
             KeyFileError: a file is missing, damaged, or accessible to other users.
             OptionError: a folder cannot be read, or a passphrase is wrong.
         """
+        if self.is_own:
+            from covey.security.own_secret import load_own_secret
+
+            return load_own_secret(mesh, may_create=self.may_create)
         if self.mode == "secret":
             from covey.security.secret import Secret
 
@@ -76,7 +84,7 @@ class TrustOptions(Value):
 
     def stored_seeds(self, mesh: str) -> tuple[str, ...]:
         """Return the seeds that `covey join` stored, if these options select that membership."""
-        if self.mode not in member_files.MEMBER_FILES or not member_files.is_folder_name(mesh):
+        if self.is_own or self.mode not in member_files.MEMBER_FILES or not member_files.is_folder_name(mesh):
             return ()
         try:
             if self.mode == "secret":

@@ -16,7 +16,7 @@ from covey.blocking.program import Program, program
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, OptionError
 from covey.mesh.config import TEST_PORT
-from covey.mesh.environment import isolation_port
+from covey.mesh.environment import current_test_network
 from covey.mesh.internal import event_loop_of
 from covey.mesh.node import Node
 from covey.mesh.sockets import SocketNames, run_in
@@ -46,6 +46,19 @@ class MeshNames:
         if not name.isprintable() or " " in name:
             raise EndpointError(endpoint, "a name in a mesh must not contain spaces or control characters")
         return endpoint
+
+    async def check_authenticator(self, endpoint: str, node: object) -> None:
+        """Raise OptionError if the mesh is protected, because its security replaces that of the socket."""
+
+        async def check(names: SocketNames) -> None:
+            if names.node.public_key is not None:
+                raise OptionError(
+                    "security",
+                    f"{endpoint} cannot apply the socket's authenticator, because the mesh is protected and decides "
+                    "who may connect; remove it and limit the members' certificates, or use a tcp:// endpoint",
+                )
+
+        await _with_names(node, check)
 
     async def offer(
         self, endpoint: str, socket_type: str, node: object, recheck: Callable[[], None]
@@ -89,7 +102,7 @@ _shared_nodes: dict[_Key, asyncio.Task[SocketNames]] = {}
 
 async def _with_shared(running: Program, use: Callable[[SocketNames], Awaitable[T]]) -> T:
     """Get the shared node and use it in one step, so that it cannot leave while the caller's loop is busy."""
-    variables = {**os.environ, TEST_PORT: str(isolation_port())}
+    variables = {**os.environ, TEST_PORT: current_test_network()}
     settings = frozenset((name, value) for name, value in variables.items() if name.startswith("COVEY_"))
     key = running, settings
     starting = _shared_nodes.get(key)

@@ -12,6 +12,7 @@ from covey.mesh import Node
 from covey.security.secret import Secret
 from tests.mesh.remote import RemoteNode
 from tests.mesh.timings import with_timings
+from tests.modes import open_without_secret
 
 __all__: list[str] = []
 
@@ -44,7 +45,7 @@ async def enter(
     async with AsyncExitStack() as stack:
 
         async def enter_one(name: str, **options: Any) -> Node:
-            options = {"mesh": "lab", "secret": secret, "interface": loopback} | options
+            options = open_without_secret({"mesh": "lab", "secret": secret, "interface": loopback} | options)
             return await stack.enter_async_context(with_timings(Node(name, **options), **timings))
 
         yield enter_one

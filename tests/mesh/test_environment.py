@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import shutil
 from unittest import mock
@@ -15,7 +14,9 @@ import covey
 import covey.blocking
 from covey import mesh_names
 from covey.errors import CoveyError, KeyFileError, OptionError
+from covey.mesh.environment import with_own_secret
 from covey.security.member_files import make_folder, member_folder, save_seeds, secret_path
+from covey.security.own_secret import is_own_secret
 from covey.testing import network
 from covey.tools.commands import play
 from covey.tools.nodes import open_node, secret_of
@@ -85,10 +86,12 @@ def mesh_scheme():
 
 
 def settings_of(node):
-    config = node._config
+    config = node._config = with_own_secret(node._config)
+    secret = secret_of(node)
+    trust = secret or type(config.trust).__name__.replace("NoneType", "open")
     return {
         "mesh": config.mesh,
-        "trust": secret_of(node) or type(config.trust).__name__.replace("NoneType", "open"),
+        "trust": "own" if secret and is_own_secret(secret) else trust,
         "name": None if config.name.endswith(str(os.getpid())) else config.name,
         "interfaces": config.interfaces,
         "relay": config.relay,
@@ -101,7 +104,7 @@ def settings_of(node):
 READERS = [command, covey.Node.from_environment, mesh_scheme]
 DEFAULTS = {
     "mesh": "covey",
-    "trust": "open",
+    "trust": "own",
     "name": None,
     "interfaces": (),
     "relay": True,
@@ -136,7 +139,7 @@ DISCOVERY = {
         ({"MESH": "", "TRUST": "", "SECRET_FILE": "", "RELAY": ""}, {}),
         ({"MESH": "lab"}, IN_LAB),
         ({"MESH": "lab", "TRUST": "secret"}, IN_LAB),
-        ({"MESH": "lab", "TRUST": "open"}, {"mesh": "lab"}),
+        ({"MESH": "lab", "TRUST": "open"}, {"mesh": "lab", "trust": "open"}),
         ({"MESH": "lab", "SECRET_FILE": "file"}, {"mesh": "lab", "trust": FILE}),
         ({"MESH": "other"}, {"mesh": "other"}),
         ({"MESH": "farm"}, IN_FARM),
@@ -160,6 +163,7 @@ DISCOVERY = {
 def test_all_readers_agree(monkeypatch, read, variables, expected):
     set_variables(monkeypatch, variables)
     assert settings_of(read()) == DEFAULTS | expected
+    assert settings_of(covey.Node()) == DEFAULTS | expected | {"name": None, "gossip_bind": ""}
 
 
 @pytest.mark.integration
@@ -204,8 +208,8 @@ def test_a_member_is_never_open_by_omission(create):
         ({"SECRET_FILE": "file"}, {}, "covey", FILE),
         ({"TRUST": "secret"}, {"mesh": "lab", "trust": "open"}, "lab", "open"),
         ({"SECRET_FILE": "missing"}, {"mesh": "lab", "secret": FILE}, "lab", FILE),
-        ({}, {"mesh": ".."}, "..", "open"),
-        ({}, {"mesh": "x" * 1000}, "x" * 1000, "open"),
+        ({}, {"mesh": ".."}, "..", "own"),
+        ({}, {"mesh": "x" * 1000}, "x" * 1000, "own"),
     ],
 )
 @pytest.mark.parametrize("create", [covey.Node, covey.Node.from_environment])
@@ -215,13 +219,32 @@ def test_arguments_precede_variables_and_memberships(monkeypatch, create, variab
     assert (found["mesh"], found["trust"]) == (mesh, trust)
 
 
-def test_a_plain_open_node_ignores_the_other_variables(monkeypatch):
-    set_variables(monkeypatch, {"MESH": "other", **DISCOVERY})
-    assert settings_of(covey.Node()) == DEFAULTS
+@pytest.mark.parametrize("arguments", [{"interface": "lo"}, {"discover": "beacon"}])
+def test_a_confined_node_ignores_the_variables_for_servers(monkeypatch, arguments):
+    set_variables(monkeypatch, DISCOVERY)
+    found = settings_of(covey.Node(**arguments))
+    assert (found["seeds"], found["gossip_connect"], found["etcd"]) == ((), (), None)
+    assert settings_of(covey.Node(**arguments, seeds="127.0.0.9"))["seeds"] == ("tcp://127.0.0.9:5670",)
+
+
+@pytest.mark.parametrize("create", [covey.Node, covey.Node.from_environment])
+def test_either_timing_overrides_both_variables(monkeypatch, create):
+    plain = create(expired=5)._config.timings
+    set_variables(monkeypatch, {"EVASIVE": "10", "EXPIRED": "40"})
+    assert create(expired=5)._config.timings == plain
+    assert create()._config.timings.min_expired == 40
+
+
+def test_the_mesh_of_a_certificate_overrides_the_variable(monkeypatch):
+    monkeypatch.setenv("COVEY_MESH", "lab")
+    assert covey.Node(trust=covey.Authority("tractor")).mesh == "farm"
 
 
 def test_a_command_is_open_on_request():
-    assert settings_of(command("--mesh", "lab", "--trust", "open")) == DEFAULTS | {"mesh": "lab"}
+    assert settings_of(command("--mesh", "lab", "--trust", "open")) == DEFAULTS | {
+        "mesh": "lab",
+        "trust": "open",
+    }
 
 
 def player(*arguments):
@@ -248,7 +271,7 @@ PLAYBACK_NODES = [player, lambda: command("--mesh", "playback"), lambda: covey.N
 @pytest.mark.parametrize(
     ("joined", "variables", "trust"),
     [
-        ({}, {}, "open"),
+        ({}, {}, "own"),
         ({"covey": HOME}, {}, HOME),
         ({"covey": HOME}, {"TRUST": "open"}, "open"),
         ({"covey": HOME}, {"SECRET_FILE": "file"}, FILE),
@@ -323,11 +346,11 @@ def test_an_invalid_stored_seed_is_skipped(caplog):
     assert "udp://nonsense" in caplog.text
 
 
-async def test_the_warning_of_an_open_mesh_names_the_memberships(caplog, loopback):
-    with caplog.at_level(logging.WARNING):
-        async with covey.Node(interface=loopback, discover="beacon"):
-            pass
-    assert "member of 'farm', 'home', 'lab': select one with --mesh" in caplog.text
+@pytest.mark.parametrize("trust", [None, "open"])
+async def test_neither_a_private_nor_an_open_node_warns(caplog, loopback, trust):
+    async with covey.Node(interface=loopback, discover="beacon", trust=trust) as node:
+        assert (node.public_key is None) == (trust == "open")
+    assert caplog.messages == []
 
 
 @pytest.mark.integration
@@ -368,34 +391,8 @@ def test_the_multicast_variable_applies_to_every_node_unless_the_argument_is_giv
         make()
 
 
-@pytest.mark.parametrize("is_member", [False, True])
-@pytest.mark.parametrize(
-    ("variables", "arguments", "ignored"),
-    [
-        ({"MESH": "street"}, {}, ["COVEY_MESH=street"]),
-        ({"MESH": "street"}, {"mesh": "yard"}, []),
-        ({"MESH": "lab"}, {}, []),
-        ({"INTERFACE": "wlan0"}, {}, ["COVEY_INTERFACE=wlan0"]),
-        ({"INTERFACE": "wlan0"}, {"interface": "eth0"}, []),
-        ({"INTERFACE": "eth0"}, {}, []),
-    ],
-)
-def test_a_plain_node_warns_of_variables_that_would_have_made_a_difference(
-    monkeypatch, caplog, is_member, variables, arguments, ignored
-):
-    monkeypatch.setattr("covey.discovery.interfaces.current_interfaces", lambda pins=("eth0",): pins)
-    if is_member:
-        join("covey", HOME)
-    set_variables(monkeypatch, variables)
-    covey.Node.from_environment()
-    command()
-    assert caplog.messages == []
-    covey.Node(**arguments)
-    assert [message.split()[2].rstrip(";") for message in caplog.messages] == ignored
-
-
 @pytest.mark.parametrize("name", ['"lab"', "'lab'", "lab\r", "lab ", " lab", "lab # the robots", "\ufefflab"])
-def test_a_garbled_name_gives_no_open_mesh(monkeypatch, name):
+def test_a_garbled_name_is_refused(monkeypatch, name):
     with pytest.raises(OptionError, match="quotes, blanks"):
         covey.Node(mesh=name)
     assert covey.Node(mesh=name, trust="open").mesh == name
@@ -407,7 +404,7 @@ def test_a_garbled_name_gives_no_open_mesh(monkeypatch, name):
                 make()
 
 
-def test_an_unexpanded_variable_gives_no_open_mesh(monkeypatch):
+def test_an_unexpanded_variable_is_refused(monkeypatch):
     monkeypatch.setenv("COVEY_MESH", "${MESH}")
     with pytest.raises(OptionError, match="not expanded"):
         covey.Node.from_environment()

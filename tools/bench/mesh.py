@@ -33,7 +33,9 @@ _DELIVERIES_AHEAD = 20_000
 
 def _new_node(name: str, mesh: str, secret: str) -> Node:
     import covey
+    from covey.mesh.environment import forget_variables
 
+    forget_variables()
     return covey.Node(
         name, mesh=mesh, trust=covey.Secret(bytes.fromhex(secret)) if secret else "open", interface="lo"
     )

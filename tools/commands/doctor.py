@@ -77,6 +77,7 @@ def command(
         # The keys are loaded twice, but a pipe can be read only once.
         trust = replace(options.trust, passphrase=functools.cache(options.trust.passphrase))
         options = replace(options, trust=trust)
+    options = replace(options, trust=replace(options.trust, may_create=False))
     ours = own_mesh(options)
     if answers:
         return run_daemon(lambda: _answer(options, ours))

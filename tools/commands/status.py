@@ -55,7 +55,9 @@ def command(*, as_json: bool) -> None:
         show_fields(fields)
     if not memberships:
         write_line("")
-        write_line("no membership: `covey join CODE` enters a mesh, and `covey invite --new` creates one")
+        write_line(
+            "no membership: to pair two machines, run `covey invite` on one and `covey join CODE` on the other"
+        )
 
 
 def _default() -> dict[str, Any]:
@@ -66,7 +68,9 @@ def _default() -> dict[str, Any]:
         return {"problem": one_line(error)}
     trust = options.trust
     given = trust.secret_file or trust.authority or trust.pinned
-    fields = {"mesh": options.mesh, "trust": trust.mode}
+    fields: dict[str, Any] = {"mesh": options.mesh, "trust": trust.mode}
+    if trust.is_own:
+        fields["private"] = True
     if given:
         fields["path"] = given
     return fields
@@ -76,6 +80,8 @@ def _default_text(default: dict[str, Any]) -> str:
     if "problem" in default:
         return f"no mesh: {default['problem']}"
     protection = "open and unencrypted" if default["trust"] == "open" else f"encrypted ({default['trust']})"
+    if "private" in default:
+        protection = "encrypted, and private to this account"
     source = f", from {default['path']}" if "path" in default else ""
     return printable(f"the mesh {default['mesh']!r}, {protection}{source}")
 

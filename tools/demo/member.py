@@ -21,6 +21,7 @@ from typing import Any
 
 from covey import timers
 from covey.errors import CoveyError
+from covey.mesh.environment import forget_variables
 from covey.mesh.node import Node
 from covey.mesh.trust.choice import TrustOptions
 from covey.tools.advice import one_line
@@ -182,6 +183,7 @@ class DemoNode:
 async def _main() -> None:
     commands = lines_from(sys.stdin)
     role = json.loads(await anext(commands))
+    forget_variables()
     options = MeshOptions(
         role["name"], role["mesh"], TrustOptions("secret", role["secret_file"]), tuple(role["interfaces"])
     )

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.link_local import has_several_links, is_automatic
+from covey.mesh.environment import load_credentials
 from covey.tools.options import MeshOptions
 from covey.values import Value
 
@@ -48,7 +49,7 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
         click.UsageError: the options conflict.
         OptionError: the membership belongs to another mesh.
     """
-    choice = options.trust.choice(options.mesh)
+    choice = load_credentials(options.trust, options.mesh)
     if choice is None:
         return OwnMesh(options.mesh)
     from covey.mesh.trust.choice import trust_of
@@ -56,7 +57,8 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
 
     mesh = options.mesh if options.mesh_is_given else getattr(choice, "mesh", options.mesh)
     trust = trust_of(choice, mesh)
-    key = choice.derive("doctor", mesh) if isinstance(choice, Secret) else None
+    # Machines that are not paired yet have no secret in common, but must be able to test the path between them.
+    key = choice.derive("doctor", mesh) if isinstance(choice, Secret) and not options.trust.is_own else None
     if trust is None:
         return OwnMesh(mesh)
     return OwnMesh(

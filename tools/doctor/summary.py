@@ -19,6 +19,8 @@ def mesh_finding(mesh: str, trust: TrustOptions) -> Finding:
     """Return the finding that says which mesh was examined."""
     if trust.mode == "open":
         return note("mesh", f"the mesh {mesh!r} is open and unencrypted", "`covey status` lists memberships")
+    if trust.is_own:
+        return ok("mesh", f"the mesh {mesh!r} is encrypted, and private to this account until it is paired")
     return ok("mesh", f"the mesh {mesh!r} is encrypted (security mode: {trust.mode})")
 
 

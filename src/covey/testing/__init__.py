@@ -18,11 +18,12 @@ from contextlib import contextmanager
 from itertools import chain
 
 from covey.mesh.config import TEST_PORT
-from covey.mesh.environment import active_test_ports
+from covey.mesh.environment import active_test_networks
 
 __all__ = ["network"]
 _PORTS = range(20_000, 32_000, 2)
 """Below the range of ephemeral ports."""
+_KEY_SIZE = 16
 
 
 @contextmanager
@@ -31,16 +32,18 @@ def network() -> Iterator[None]:
 
     This applies to all nodes that are created or entered in the context, also in child processes. They find each other
     within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh. Tests that run
-    in parallel get different ports.
+    in parallel get different ports. Nodes without credentials or a membership share a temporary secret.
     """
     with _reserved_port() as port:
         previous = os.environ.get(TEST_PORT)
-        os.environ[TEST_PORT] = str(port)
-        active_test_ports.append(port)
+        # The key is in the same variable, so that a child process needs no other.
+        value = f"{port}:{os.urandom(_KEY_SIZE).hex()}"
+        os.environ[TEST_PORT] = value
+        active_test_networks.append(value)
         try:
             yield
         finally:
-            active_test_ports.remove(port)
+            active_test_networks.remove(value)
             if previous is None:
                 os.environ.pop(TEST_PORT, None)
             else:

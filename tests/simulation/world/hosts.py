@@ -7,6 +7,7 @@ from functools import cache
 
 import covey
 from covey.system import interface as system
+from tests.modes import open_without_secret
 
 from . import tcp, udp
 from .firewall import Firewall
@@ -162,6 +163,7 @@ class Host:
     async def start_node(self, name=None, **options):
         """Return a new process whose `node` has been entered. The options are those of `covey.Node`."""
         process = self.process(name)
+        options = open_without_secret(options)
         node = process.call(covey.Node, process.name, **{"discover": "beacon", **options})
         process.node = await process.enter(node)
         return process
