@@ -1,12 +1,10 @@
-"""Tells what kind of link an interface is, or the way to a host, so that traffic can take the best one."""
+"""Tells what kind of link leads to a host, so that traffic can take the best one."""
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
 from contextlib import suppress
 
-from covey.system.interface import Interface
 from covey.system.interfaces import is_wireless, route_source
 
 from .interfaces import current_candidates
@@ -23,23 +21,14 @@ class LinkKind(enum.IntEnum):
     TUNNEL = 3
 
 
-def link_kind(interface: str) -> LinkKind | None:
-    """Return the kind of the interface with this name; None if there is none."""
-    return _kind_of_first(lambda row: row.name == interface)
-
-
 def link_kind_towards(host: str) -> LinkKind | None:
     """Return the kind of link through which the system routes to a numeric address; None if there is no route."""
     if (source := route_source(host)) is None:
         return None
     address = source.partition("%")[0]
-    return _kind_of_first(lambda row: row.address == address and row.scoped == source)
-
-
-def _kind_of_first(matches: Callable[[Interface], bool]) -> LinkKind | None:
     with suppress(OSError):  # The process has no free descriptors.
         for candidate in current_candidates():
-            if not matches(candidate.interface):
+            if candidate.interface.address != address or candidate.interface.scoped != source:
                 continue
             if candidate.role is Role.LOOPBACK:
                 return LinkKind.LOCAL

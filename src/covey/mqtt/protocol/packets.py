@@ -23,7 +23,6 @@ UNSUBACK: Final = 11
 PINGREQ: Final = 12
 PINGRESP: Final = 13
 DISCONNECT: Final = 14
-AUTH: Final = 15
 """Packet types (2.1.2)."""
 
 FORMAT: Final = 0x01
