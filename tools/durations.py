@@ -21,6 +21,13 @@ else:  # Older click releases are not generic at run time.
     FloatType = click.ParamType
 
 
+def _split_unit(value: object) -> tuple[str, int | None]:
+    """Return the number as text, and the seconds of its unit, if it has one."""
+    text = str(value)
+    unit = _UNITS.get(text[-1:])
+    return (text, None) if unit is None else (text[:-1], unit)
+
+
 class Duration(IntType):
     """A positive whole number with a unit, converted to seconds."""
 
@@ -30,14 +37,13 @@ class Duration(IntType):
         """Return the duration in seconds."""
         if isinstance(value, int):
             return value
-        number = str(value)[:-1]
-        unit = str(value)[-1:]
+        number, unit = _split_unit(value)
         is_number = number.isascii() and number.isdigit()
-        if unit not in _UNITS or not is_number or int(number) == 0:
+        if unit is None or not is_number or int(number) == 0:
             self.fail(f"{value!r} is not a duration such as 90d, 12h or 30m", param, ctx)
         if len(number) > 9:
             self.fail(f"{value!r} is too long", param, ctx)
-        return int(number) * _UNITS[unit]
+        return int(number) * unit
 
 
 class Seconds(FloatType):
@@ -47,10 +53,9 @@ class Seconds(FloatType):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the seconds."""
-        text = str(value)
-        unit = _UNITS.get(text[-1:])
+        number, unit = _split_unit(value)
         try:
-            seconds = float(text) if unit is None else float(text[:-1]) * unit
+            seconds = float(number) * (unit or 1)
             check_duration(self.name, seconds, above=0, is_finite=True)
         except (ValueError, OptionError):
             self.fail(f"{value!r} is not a positive time such as 0.5, 30s or 10m", param, ctx)

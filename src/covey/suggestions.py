@@ -7,9 +7,7 @@ from collections.abc import Sequence
 
 def closest(name: str, names: Sequence[str], cutoff: float = 0.5) -> str:
     """Return the most similar of `names`; empty if none reaches the similarity `cutoff`."""
-    try:
-        import difflib
-    except (ImportError, OSError):  # It is too large to preload, and an error message can do without a hint.
-        return ""
+    import difflib
+
     matches = difflib.get_close_matches(name, names, 1, cutoff)
     return matches[0] if matches else ""
