@@ -162,7 +162,7 @@ class NodeGroup:
     def _exchange_keys_again(self) -> None:
         """Take over from a namesake, whose keys may have replaced ours, and who may have received the members'."""
         self.keys.sender.renew(asyncio.get_running_loop().time())
-        self._enqueue([(member, self.keys.asking()) for member in self.keys.members])
+        self._enqueue([(member, self.keys.key_request()) for member in self.keys.members])
 
     async def wait_members(self, count: int = 1, *, timeout: float | None = None) -> None:
         """Wait until the group has `count` other members, and the keys of those that may send have arrived.
@@ -248,7 +248,7 @@ class NodeGroup:
         self._enqueue(self.keys.welcome(member, may_speak=may_send))
         if may_send and member not in self.keys.senders:
             # We discard a sender's keys while its certificate is invalid, and it may never have seen us leave.
-            self._enqueue([(member, self.keys.asking())])
+            self._enqueue([(member, self.keys.key_request())])
 
     def _apply_certificate(self, public_key: bytes | None) -> None:
         """Apply the new certificate of the member with this key; None means this node."""

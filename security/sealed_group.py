@@ -145,7 +145,7 @@ class SealedGroup:
             self.sender.welcome(member)
         return [*replies, *self.outgoing()]
 
-    def asking(self) -> bytes:
+    def key_request(self) -> bytes:
         """Return a message that asks a member for its keys."""
         return encode(self._encoded_name, Want())
 

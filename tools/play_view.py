@@ -30,7 +30,7 @@ async def play_view(player: Player, title: str) -> AsyncIterator[None]:
     def press(keys: str) -> None:
         for key in keys:
             if key == " ":
-                player.clock.pause()
+                player.clock.toggle_pause()
             elif key == "n":
                 player.clock.step()
 

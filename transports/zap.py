@@ -63,16 +63,7 @@ class _Query:
 
     def __init__(self, request: AuthenticationRequest) -> None:
         self.reply: asyncio.Future[AuthenticationReply] = asyncio.get_running_loop().create_future()
-        self._frames = [
-            b"",
-            _VERSION,
-            _REQUEST_ID,
-            request.domain.encode(),
-            request.address.encode(),
-            request.identity,
-            request.mechanism.encode(),
-            *request.credentials,
-        ]
+        self._frames = [b"", *request_frames(request, request.domain)]
         config = ConnectionConfig(socket_type="DEALER", peer_types=frozenset(("REP", "ROUTER")))
         settings = LinkSettings(config, Null())
         self._dialer: InprocDialer = InprocTransport().dialer(ZAP_ENDPOINT, settings, StreamOptions(), self)
@@ -96,7 +87,7 @@ class _Query:
     def link_messages(self, link: Link, messages: list[Message]) -> None:
         """Handle the reply."""
         if not self.reply.done():
-            self.reply.set_result(_read_reply(messages[0]))
+            self.reply.set_result(read_reply(messages[0]))
 
     def link_missed(self, count: int) -> None:
         """Do nothing: a ZAP handler does not publish."""
@@ -114,7 +105,21 @@ class _Query:
             self.reply.set_result(AuthenticationReply(500, "the ZAP handler is gone"))
 
 
-def _read_reply(message: Message) -> AuthenticationReply:
+def request_frames(request: AuthenticationRequest, domain: str) -> list[bytes]:
+    """Return the frames of a request, without the empty delimiter."""
+    return [
+        _VERSION,
+        _REQUEST_ID,
+        domain.encode(),
+        request.address.encode(),
+        request.identity,
+        request.mechanism.encode(),
+        *request.credentials,
+    ]
+
+
+def read_reply(message: Message) -> AuthenticationReply:
+    """Return the verdict in a reply, which begins with the empty delimiter. A malformed one is a refusal."""
     if isinstance(message, bytes) or len(message) != _REPLY_FRAMES:
         return AuthenticationReply(500, "a ZAP reply must have 7 frames")
     empty, version, number, status, text, user, metadata = message

@@ -30,7 +30,6 @@ from ..peer import Peer
 from .call_queue import AwaitedCall, CallQueue
 from .clocks import ProviderClock
 from .deadlines import Deadlines
-from .directory import Load, Providers
 from .messages import (
     BUSY,
     CALLER_LOST,
@@ -56,6 +55,7 @@ from .messages import (
 )
 from .open_call import ItemHandler, NotStarted, OpenCall, Returned, describe_limits
 from .pieces import request_lane
+from .providers import Load, Providers
 from .scheduler import Scheduler
 from .sender import BUNDLE_SIZE, Sender
 
@@ -308,7 +308,7 @@ class Caller:
 
     def provider(self, uuid: UUID, service: str) -> Peer | None:
         """Return a peer if it offers a service and is permitted to."""
-        peer = self._peer_of(uuid) if uuid in self.providers.of(service) else None
+        peer = self._peer_of(uuid) if self.providers.offers(uuid, service) else None
         return peer if peer is not None and self.may_offer(peer, service) else None
 
     def _begin(self, call: AwaitedCall, now: float) -> None:
@@ -531,7 +531,7 @@ class Caller:
         if load is Load.OPEN:
             if self.providers.loads.pop((peer.uuid.int, service), None) is None:
                 return
-        elif peer.uuid in self.providers.of(service):
+        elif self.providers.offers(peer.uuid, service):
             self.providers.loads[peer.uuid.int, service] = load
         for scheduler in self._schedulers_of(service):
             scheduler.handle_load(peer, load)

@@ -12,8 +12,8 @@ import msgspec
 from covey.errors import CallFailed
 
 from ..peer import Peer
-from .directory import Load
 from .messages import Answer, Items
+from .providers import Load
 
 ItemHandler: TypeAlias = "Callable[[OpenCall, Items], None]"
 """Receives the items of a stream."""

@@ -22,25 +22,25 @@ class Load(Enum):
 
 
 class Providers:
-    """The providers of each service."""
+    """The providers of each service. Their key is `UUID.int`, which hashes much faster than a UUID."""
 
     def __init__(self) -> None:
-        self._by_service: dict[str, dict[UUID, None]] = {}
+        self._by_service: dict[str, dict[int, UUID]] = {}
         self.capacities: dict[int, dict[str, int]] = {}
-        """By `UUID.int`, each peer's capacities by service, once it has sent its offers."""
+        """Each peer's capacities by service, once it has sent its offers."""
         self.known_at = -inf
         """The loop time before which a new node chooses no provider; minus infinity until it has had to choose."""
         self.loads: dict[tuple[int, str], Load] = {}
-        """By `UUID.int` and service, the loads other than `Load.OPEN`."""
+        """By provider and service, the loads other than `Load.OPEN`."""
 
     def offered(self, uuid: UUID, service: str) -> None:
         """Add a provider of a service."""
-        self._by_service.setdefault(service, {})[uuid] = None
+        self._by_service.setdefault(service, {})[uuid.int] = uuid
 
     def withdrew(self, uuid: UUID, service: str) -> None:
         """Remove a provider of a service."""
         offering = self._by_service.get(service, {})
-        offering.pop(uuid, None)
+        offering.pop(uuid.int, None)
         self.loads.pop((uuid.int, service), None)
         if not offering:
             self._by_service.pop(service, None)
@@ -52,7 +52,11 @@ class Providers:
 
     def of(self, service: str) -> Collection[UUID]:
         """Return the providers of a service, as a view that changes with them."""
-        return self._by_service.get(service, {}).keys()
+        return self._by_service.get(service, {}).values()
+
+    def offers(self, uuid: UUID, service: str) -> bool:
+        """Return whether a peer is a provider of a service."""
+        return uuid.int in self._by_service.get(service, ())
 
     def __contains__(self, service: str) -> bool:
         return service in self._by_service

@@ -11,9 +11,9 @@ from collections.abc import Collection
 from math import inf
 from typing import Final, Generic, TypeVar
 
-from .directory import Load
 from .failure_guard import FailureGuard
 from .open_call import Candidate
+from .providers import Load
 from .ranking import Rank, Ranking
 
 C = TypeVar("C", bound=Candidate)

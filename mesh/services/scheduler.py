@@ -49,9 +49,9 @@ from covey.errors import ServiceError
 from covey.timers import EarliestTimer
 
 from ..peer import Liveness, Peer
-from .directory import Load, Providers
 from .messages import INVALID_REQUEST, MAX_CAPACITY, MAX_TIMEOUT, Answer, Grant, Release, Reserve
 from .open_call import Candidate, NotStarted, OpenCall, Returned, describe_limits
+from .providers import Load, Providers
 from .roster import MAY_BE_FREE, Roster
 from .sender import BUNDLE_SIZE, Sender
 
@@ -201,7 +201,7 @@ class Scheduler(Generic[C]):
 
     def invalidate(self, uuid: UUID) -> None:
         """Look up a peer again before the next call."""
-        if uuid.int in self.candidates or uuid in self._caller.providers.of(self.service):
+        if uuid.int in self.candidates or self._caller.providers.offers(uuid, self.service):
             self._stale[uuid] = None
             self.direct = None
             self.wake()

@@ -21,7 +21,7 @@ from covey.security.mechanism import AuthenticationReply, Mechanism
 from covey.security.null import NullMechanism
 from covey.security.plain import PlainClient, PlainServer
 from covey.transports.radio_datagram import decode_datagram, encode_datagram
-from covey.transports.zap import _read_reply
+from covey.transports.zap import read_reply
 from covey.transports.zmtp.connection import Connection, ConnectionConfig, ConnectionState
 from covey.transports.zmtp.events import AuthenticationNeeded
 from covey.transports.zmtp.frames import FrameDecoder, Message, encode_command, encode_messages
@@ -226,7 +226,7 @@ def connection_with_a_choice(data: bytes) -> None:
 
 @target(b"|1.0|1|200|OK|user|" + encode_metadata({"a": b"b"}), b"|1.0|1|400|no||")
 def authenticator_reply(data: bytes) -> None:
-    assert isinstance(_read_reply(data.split(b"|")), AuthenticationReply)
+    assert isinstance(read_reply(data.split(b"|")), AuthenticationReply)
 
 
 def _decode_frames(data: bytes) -> None:

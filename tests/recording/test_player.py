@@ -39,7 +39,7 @@ async def test_a_paused_playback_publishes_one_message_per_step(tmp_path: Path) 
         tmp_path / "run.mcap", [message(f"a/{number}", number, 1000 * number) for number in range(4)]
     )
     node, clock = Publisher(), PlaybackClock()
-    clock.pause()
+    clock.toggle_pause()
     player = Player(open_recording(path), clock, rename=lambda topic: topic.replace("a/", "\x1b[2J"))
     assert await player.first_topic() == "\x1b[2J0"
     playing = asyncio.create_task(player.play(node))  # type: ignore[arg-type]

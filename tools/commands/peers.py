@@ -24,6 +24,7 @@ from covey.tools.reports import peer_fields, peer_line
 from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:
+    from covey.mesh.node import Node
     from covey.mesh.peer import Peer
 
 _LAST_ARRIVALS = 0.3
@@ -51,14 +52,7 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     async def look() -> int:
         nonlocal alone, exclusion
         async with node:
-            if isinstance(wait, timeouts.Default):
-                await wait_until_complete(node, wait)
-                await wait_for_slow_link(node)
-            else:
-                # Only a search starts mDNS early, so sleeping alone could find less.
-                await asyncio.gather(asyncio.sleep(wait), wait_until_complete(node, wait))
-            await wait_for_announced(node)
-            await wait_until_complete(node, _LAST_ARRIVALS if node.peers() and node.seen_at else 0)
+            await _wait_for_discovery(node, wait)
             found.extend(node.peers())
             alone = no_peers_text(node)
             if found:
@@ -78,6 +72,18 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
         for line in unreached:
             write_notice(line)
     return status
+
+
+async def _wait_for_discovery(node: Node, wait: float) -> None:
+    """Wait until the nodes in reach have entered. A time that the user has chosen is used up."""
+    if isinstance(wait, timeouts.Default):
+        await wait_until_complete(node, wait)
+        await wait_for_slow_link(node)
+    else:
+        # Only a search starts mDNS early, so sleeping alone could find less.
+        await asyncio.gather(asyncio.sleep(wait), wait_until_complete(node, wait))
+    await wait_for_announced(node)
+    await wait_until_complete(node, _LAST_ARRIVALS if node.peers() and node.seen_at else 0)
 
 
 def show(peers: Sequence[Peer], *, as_json: bool) -> None:

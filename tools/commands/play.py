@@ -93,7 +93,7 @@ def command(
             write_notice(f"playing into the mesh {printable(node.mesh)}")
             await wait_for_subscribers(node, wait)
             if pause:
-                player.clock.pause()
+                player.clock.toggle_pause()
             has_view = on_terminal()
             async with _view(player, f"{printable(node.name)} playing into {printable(mesh_title(node))}"):
                 if loop:

@@ -164,5 +164,5 @@ class SendingSockets:
 def open_receiver(
     interface: Interface, group: int, on_readable: Callable[[socket.socket], None]
 ) -> StripedReceiver:
-    """Open a receiver's receiver. Raises ResourceError on failure."""
+    """Open a receiver's sockets. Raises ResourceError on failure."""
     return StripedReceiver(_endpoint(interface, group), on_readable, NUMBER)

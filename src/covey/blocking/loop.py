@@ -35,6 +35,7 @@ from covey.internals import (
 )
 from covey.native import check_not_eventlet, in_thread, is_patched, native
 from covey.system import greenlets
+from covey.system.loops import OtherLoop
 from covey.unexpected import note
 
 from . import logs
@@ -74,6 +75,7 @@ class Loop(NativeLoop):
     """An event loop that is run by the threads that wait for it.
 
     Attributes:
+        application: runs the application's coroutines, if this loop may call any.
         lock: protects the loop and all objects that belong to it.
         descriptor: is readable when there is something to do; -1 where the system has none.
         due: monotonic time of the next callback; 0.0 if one was scheduled since the last iteration.
@@ -92,6 +94,7 @@ class Loop(NativeLoop):
         observer: called after the loop has run. If it is set, the helper lets its owner run the loop first.
     """
 
+    application: OtherLoop | None = None
     time = staticmethod(monotonic)  # asyncio reads the clock several times for each message.
     _is_initialized = False
     _is_abandoned = False

@@ -15,7 +15,7 @@ from covey.security.null import Null
 from covey.security.sodium import public_key_of
 from covey.security.z85 import decode_z85
 from covey.transports.authentication import HandlerPolicy, with_authenticator
-from covey.transports.zap import ZAP_ENDPOINT, _read_reply
+from covey.transports.zap import ZAP_ENDPOINT, read_reply, request_frames
 
 if TYPE_CHECKING:
     from .context import ContextState
@@ -112,18 +112,8 @@ class Credentials:
         async with covey.Req(linger=0) as req:
             req.warns_of_unsent = False  # The program knows nothing of this socket.
             await req.connect(handler.local(ZAP_ENDPOINT))
-            await req.send_multipart(
-                [
-                    b"1.0",
-                    b"1",
-                    domain.encode(),
-                    request.address.encode(),
-                    request.identity,
-                    request.mechanism.encode(),
-                    *request.credentials,
-                ]
-            )
-            return _read_reply([b"", *await req.recv_multipart()])
+            await req.send_multipart(request_frames(request, domain))
+            return read_reply([b"", *await req.recv_multipart()])
 
 
 def _key_text(key: bytes) -> bytes:

@@ -56,8 +56,8 @@ class PlaybackClock:
         self._position = position
         self._since = time.monotonic()
 
-    def pause(self) -> None:
-        """Toggle between paused and playing."""
+    def toggle_pause(self) -> None:
+        """Pause, or resume if paused."""
         position = self.position
         self.is_paused = not self.is_paused
         self.set(position)
@@ -67,7 +67,7 @@ class PlaybackClock:
     def step(self) -> None:
         """Play the next message, then pause."""
         if not self.is_paused:
-            self.pause()
+            self.toggle_pause()
         self._steps += 1
         self._changed.set()
 

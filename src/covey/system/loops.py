@@ -28,16 +28,24 @@ class SharedLoop(Protocol):
     """An event loop that any thread can run, such as that of `covey.blocking`."""
 
     @property
+    def application(self) -> OtherLoop | None:
+        """The loop that runs the application's coroutines, which must not hold this loop's lock."""
+
+    @property
     def has_waiter(self) -> bool:
         """Whether a thread is running the loop, or waits for its events."""
 
     def run_between_jobs(self, report: Callable[[], object], has_job: Callable[[], object]) -> None:
         """Call `report` in the loop, and run the loop until `has_job()` unless another thread does so."""
 
+    def call_unlocked(self, function: Callable[[], object]) -> None:
+        """Call application code soon, outside this loop's lock."""
+
 
 def application_loop() -> OtherLoop | None:
     """Return the loop for the application's coroutines if the running one holds the lock of `covey.blocking`."""
-    return getattr(running_loop(), "application", None)
+    loop = running_loop()
+    return loop.application if isinstance(loop, SharedLoop) else None
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
@@ -74,8 +82,8 @@ def check_loop_to_close(owner: asyncio.AbstractEventLoop | None) -> None:
 
 def warn_from_finalizer(text: str, category: type[Warning], source: Any = None) -> None:
     """Issue a warning. `showwarning` belongs to the application, so it runs outside the lock of `covey.blocking`."""
-    call_unlocked = getattr(running_loop(), "call_unlocked", None)
-    if call_unlocked is None:
-        warnings.warn(text, category, stacklevel=3, source=source)
+    loop = running_loop()
+    if isinstance(loop, SharedLoop):
+        loop.call_unlocked(partial(warnings.warn, text, category, source=source))
     else:
-        call_unlocked(partial(warnings.warn, text, category, source=source))
+        warnings.warn(text, category, stacklevel=3, source=source)

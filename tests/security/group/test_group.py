@@ -184,8 +184,8 @@ def test_consecutive_departures_cause_no_loss_for_remaining_members() -> None:
 
 def test_requesting_keys_does_not_confer_membership() -> None:
     members = make_members("a", "b")
-    assert members["a"].take("outsider", members["b"].asking()) == []
-    assert [name for name, _ in members["a"].take("b", members["b"].asking())] == ["b"]
+    assert members["a"].take("outsider", members["b"].key_request()) == []
+    assert [name for name, _ in members["a"].take("b", members["b"].key_request())] == ["b"]
 
 
 def test_age_and_volume_begin_a_new_epoch(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -297,7 +297,7 @@ def test_invalid_arguments_are_refused() -> None:
 
 def test_a_key_message_for_another_group_is_a_protocol_error() -> None:
     members = make_members("a", "b")
-    for message in (SealedGroup("else").asking(), SealedGroup("else").welcome("b")[0][1], b"", b"\x01"):
+    for message in (SealedGroup("else").key_request(), SealedGroup("else").welcome("b")[0][1], b"", b"\x01"):
         with pytest.raises(ProtocolError):
             members["b"].take("a", message)
     assert open_record(members["b"], seal(members["a"])) == [MESSAGE]
@@ -379,7 +379,7 @@ def test_a_restarted_member_rejects_replays(way: str) -> None:
     members["b"] = SealedGroup("lab")
     members["b"].welcome("a")
     if way == "asks":
-        deliver_keys("b", [("a", members["b"].asking())], members)
+        deliver_keys("b", [("a", members["b"].key_request())], members)
     else:
         deliver_keys("a", members["a"].welcome("b"), members)
     assert [open_record(members["b"], record) for record in recorded] == [[], [], []]
