@@ -40,9 +40,9 @@ class Liveness(enum.StrEnum):
 
 
 ExpulsionReason: TypeAlias = Literal[
-    "unpinned", "revoked", "certificate expired", "certificate not kept", "no guest any more"
+    "unpinned", "revoked", "certificate expired", "certificate not kept", "no guest any more", "new secret"
 ]
-"""Why a peer's key is no longer accepted; only with pinned keys or an authority."""
+"""Why a peer's key is no longer accepted. After "new secret", it returns if it gets that secret too."""
 ExitReason: TypeAlias = Literal[
     "goodbye",
     "withdrawn",  # TIPC reports that its process ended without a goodbye
@@ -114,7 +114,7 @@ class Timings(Value):
     """Time allowed for draining the last messages from a departed peer."""
     late: float = 0.25
     """How late a timer may fire before the process counts as overloaded."""
-    secret_check: float = 5.0
+    secret_check: float = 2.0
     """Interval between checks of the mesh's secret file."""
     certificate_check: float = 2.0
     """Interval between checks of certificates against the wall clock, which may jump at any time."""

@@ -81,7 +81,7 @@ class SocketNames(TrustListener):
         self._watching: asyncio.Task[None] | None = None
         """Follows the trust's files and clock for the sockets that outlive their node."""
         node._bus.add_interceptor(self._on_event)
-        if node._config.has_long_term_keys and (authorization := node._running.authorization) is not None:
+        if (authorization := node._running.authorization) is not None:
             authorization.permissions.watchers.append(self.certificate_changed)
             authorization.stopped.add_done_callback(self._watch_alone)
 
@@ -204,6 +204,10 @@ class SocketNames(TrustListener):
         """Make all sockets check their connections."""
         self.certificate_changed(public_key)
 
+    def secret_replaced(self) -> None:
+        """Make all sockets check their connections."""
+        self._recheck()
+
     def certificate_changed(self, public_key: bytes | None) -> None:
         """Make all sockets check their connections. Their peers need not be peers of the node any more."""
         self._recheck()
@@ -216,7 +220,8 @@ class SocketNames(TrustListener):
     def _watch_alone(self, _stopped: object) -> None:
         trust = self._trust
         if self.is_used and trust is not None:
-            watch = partial(trust.watch, self, self.node._config.timings)
+            follow = trust.watch if trust.has_long_term_keys else trust.follow
+            watch = partial(follow, self, self.node._config.timings)
             self._watching = self.loop.create_task(keep_running("the membership watcher", watch))
 
     def _on_event(self, event: AnyEvent) -> bool:

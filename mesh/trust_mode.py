@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
@@ -44,6 +44,12 @@ class TrustListener:
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Handle a key that is no longer accepted."""
+
+    def secret_replaced(self) -> None:
+        """Handle a new secret, which every peer must prove before it is accepted again."""
+
+    def seeds_stored(self, seeds: Sequence[str]) -> None:
+        """Handle the seeds of a membership that has changed."""
 
     def certificate_changed(self, public_key: bytes | None) -> None:
         """Handle a member that has a new certificate; None means this node."""
@@ -100,6 +106,12 @@ class Trust(MediaCodecs, ABC):
     def admits(self, public_key: bytes) -> bool:
         """Whether the owner of a key may be a peer now, as far as is known."""
         return True
+
+    def peer_entered(self, public_key: bytes) -> None:
+        """Handle a key whose owner has become a peer."""
+
+    def peer_exited(self, public_key: bytes) -> None:
+        """Handle a key whose owner is no longer a peer."""
 
     def may_admit(self, uuid: UUID) -> bool:
         """Whether a node that another member knows may become a peer of this one too."""

@@ -62,6 +62,18 @@ def read_key_file(
         raise KeyFileError(name, _reason(error)) from error
 
 
+def file_version(path: str | os.PathLike[str]) -> tuple[int, ...]:
+    """Return a value that changes with a file's content or mode; empty unless it is a regular file."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError):
+        return ()
+    if not stat.S_ISREG(status.st_mode):
+        return ()
+    # Deployment tools may give the new file the modification time of the old one.
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+
+
 def _read_all(file: FileIO, limit: int) -> bytes:
     content = b""
     while len(content) < limit:

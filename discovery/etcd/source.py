@@ -99,7 +99,8 @@ class EtcdSource:
         self.core = EtcdCore(announcement, self._codec, stale=self._report_replay)
         self._replayed = replayed
         self._new_codec = new_codec
-        self._rekeyed = asyncio.Event()
+        self._is_rekeyed = False
+        self._must_restart = asyncio.Event()
         self._interfaces = interfaces
         self._host = host
         self._stack = AsyncExitStack()
@@ -160,7 +161,12 @@ class EtcdSource:
     def rekey(self) -> None:
         """Register and watch under the prefix of the mesh's current secret. The old record expires with the lease."""
         if self._new_codec is not None:
-            self._rekeyed.set()
+            self._is_rekeyed = True
+            self._must_restart.set()
+
+    def reread(self) -> None:
+        """Read all records again, because a watch reports each one only once."""
+        self._must_restart.set()
 
     @property
     def unanswered(self) -> str:
@@ -201,11 +207,12 @@ class EtcdSource:
             self._gateway = await self._stack.enter_async_context(gateway)
             while True:
                 self._announced = ""
+                self._must_restart.clear()
                 self._renew_codec()
                 await run_until_one_ends(
                     self._stay_registered(self._gateway),
                     self._read_and_watch(self._gateway),
-                    self._wait_for_rekey(),
+                    self._wait_for_restart(),
                 )
         except Exception as failure:
             if isinstance(failure, CoveyError):
@@ -218,12 +225,12 @@ class EtcdSource:
         finally:
             self.following.clear()
 
-    async def _wait_for_rekey(self) -> None:
-        await self._rekeyed.wait()
+    async def _wait_for_restart(self) -> None:
+        await self._must_restart.wait()
 
     def _renew_codec(self) -> None:
-        if self._rekeyed.is_set() and self._new_codec is not None:
-            self._rekeyed.clear()
+        if self._is_rekeyed and self._new_codec is not None:
+            self._is_rekeyed = False
             self._codec = self._new_codec()
             self.core = EtcdCore(self._announcement, self._codec, stale=self._report_replay)
 

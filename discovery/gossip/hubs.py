@@ -329,6 +329,12 @@ class HubConnections:
                 client.task.cancel()
         self._wake_waiters()
 
+    def reconnect(self) -> None:
+        """Close all connections, and connect again at once."""
+        for client in self._clients.values():
+            client.task.cancel()
+        self._wake_waiters()
+
     async def run(self, names: Sequence[TcpAddress]) -> None:
         """Stay connected to hubs for each of these names until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:

@@ -251,6 +251,12 @@ class GossipSource:
             self._publish(*node)
         self._transmit()
 
+    def start_over(self) -> None:
+        """Close all connections, because their registrations at the relay were made with a former secret."""
+        self.hubs.reconnect()
+        if self._router is not None:
+            self._router.refuse_peers(lambda _peer: True, "new secret")
+
     def reread(self) -> None:
         """Decode the unreadable tuples again, because a hub sends each one only once."""
         for key, entry in list(self._core.store.entries.items()):

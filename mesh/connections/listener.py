@@ -127,6 +127,11 @@ class PeerListener:
         for socket in (self.router, self.publisher):
             socket.refuse_peers(lambda peer: peer.user_id == user_id, reason)
 
+    def disconnect_all(self, reason: str) -> None:
+        """Close all connections."""
+        for socket in (self.router, self.publisher):
+            socket.refuse_peers(lambda _peer: True, reason)
+
     async def close(self, linger: float = 0.0) -> None:
         """Close both sockets, allowing `linger` seconds for queued topic messages."""
         await self.router.close()

@@ -150,6 +150,11 @@ class PeerExchange(GossipUser):
     def _publishing(self) -> list[GossipSource]:
         return [source for source, is_on_link in self._sources.items() if not is_on_link]
 
+    def start_over(self) -> None:
+        """Replace the connections to all hubs and clients."""
+        for source in self._sources:
+            source.start_over()
+
     def rekey(self) -> None:
         """Seal all published tuples with the mesh's current secret."""
         for source in self._sources:

@@ -111,6 +111,21 @@ class Sources:
             if isinstance(source, DelayedMdns) and source.source is not None:
                 await source.source.reseal()
 
+    def reread(self) -> None:
+        """Read the records of hubs and etcd again, because a new key may open more of them."""
+        for source in self._running:
+            if hasattr(source, "reread") and not hasattr(source, "unshare"):
+                source.reread()
+        if self.exchange is not None:
+            self.exchange.reread()
+
+    def start_over(self) -> None:
+        """Announce this node as at its start, and register with the hubs again."""
+        if self.beacons is not None:
+            self.beacons.announce()
+        if self.exchange is not None:
+            self.exchange.start_over()
+
     async def ask(self, stack: AsyncExitStack, address: str) -> None:
         """Start querying a hub or seed, unless that has started. Raises EndpointError if its address is invalid."""
         if address not in self._added_seeds:

@@ -177,6 +177,16 @@ class Members:
                 self._connections.topics.peer_expelled(peer.uuid)
         self._connections.expel(public_key, reason)
 
+    def expel_all(self) -> None:
+        """Remove all peers and close all connections, because this node has a new secret."""
+        connections = self._connections.open()
+        for peer in self.peers_with_held():
+            connections.topics.peer_locked_out(peer.uuid)
+        connections.listener.disconnect_all("new secret")  # Not every connection belongs to a peer.
+        keys = {record.public_key for record in self._table.records.values()}
+        for key in filter(None, keys):
+            connections.expel(key, "new secret")
+
     def count_malformed(self) -> None:
         """Count an invalid message of a peer."""
         self._connections.core.malformed += 1

@@ -26,6 +26,7 @@ debug level, in lines that start with the node's UUID.
     withdrawn        TIPC reports its end, and no goodbye follows       never
     replaced         another node has its endpoint                      never
     revoked ...      its key is no longer accepted (`ExpulsionReason`)  never
+    new secret       this node's secret has been replaced               as a lost node
     restarted        its HELLO cannot resume the session                at once, by that HELLO
     link lost        its connection broke, or its port is closed        as a lost node
     expired          pings and probes went unanswered on every path     as a lost node

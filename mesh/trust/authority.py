@@ -84,6 +84,7 @@ class AuthorityTrust(KeyTrust):
         self._record_signed_time(documents.membership.certificate.not_before)
         self._registry.verify_certificate(self.certificate.encode(), self.keys.public_bytes, self._now())
         self._read_error = ""
+        self._save_error = ""
         """The last logged error from reading the directory."""
         self._applied_signatures = {documents.revocations.signature}
         """Signatures of every list that has been in effect since startup."""
@@ -427,6 +428,8 @@ class AuthorityTrust(KeyTrust):
     async def _save(self) -> None:
         while True:
             await self._save_list()
+            if self._save_error:  # A failed write wakes the folder's watch, which asks for another one.
+                await asyncio.sleep(self._timings.certificate_check)
             await self._must_save.wait()
 
     async def _save_list(self) -> None:
@@ -458,7 +461,12 @@ class AuthorityTrust(KeyTrust):
             self._must_save.set()  # The thread may not have started.
             raise
         except KeyFileError as error:
-            _log.warning("cannot save the revocation list: %s", error)
+            self._must_save.set()
+            if str(error) != self._save_error:
+                _log.warning("cannot save the revocation list: %s; covey keeps trying", error)
+            self._save_error = str(error)
+        else:
+            self._save_error = ""
 
     async def _change_secret(self) -> None:
         while True:

@@ -64,7 +64,9 @@ class TrustOptions(Value):
 
             if not self.secret_file:
                 _require_membership(mesh, "secret", "--secret-file FILE")
-            return Secret.load(self.secret_file or member_files.secret_path(mesh))
+            secret = Secret.load(self.secret_file or member_files.secret_path(mesh))
+            secret.is_membership = not self.secret_file
+            return secret
         if self.mode == "authority":
             from covey.security.trust.authority import REQUEST_FILE, Authority
 

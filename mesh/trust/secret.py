@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import time
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.host import AnnouncerHost
 from covey.discovery.announce.listener import AnnouncementListener
@@ -30,6 +30,7 @@ from covey.system.accounts import own_uid
 
 from ..peer import Timings
 from ..trust_mode import NO_LISTENER, MayClaim, Trust, TrustListener, any_claim, claimed_ids
+from .secret_file import Reading, SecretFile
 
 if TYPE_CHECKING:
     from covey.discovery.etcd.records import RecordCodec
@@ -43,8 +44,12 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 _TAG_SIZE = 16
 _NAME_SIZE = 16
+_WRITE_TIME = 3.0
+"""Seconds for which a file that cannot be used is not reported, because a tool may still be writing it."""
 _REMINDER_INTERVAL = 600.0
-"""Seconds between warnings that the secret's file has been replaced."""
+"""Seconds between warnings that the secret's file cannot be used."""
+_MAX_PROVEN = 8 * MAX_NODES
+"""The keys that are remembered besides those of peers. Their `mesh://` sockets may have outlived their nodes."""
 
 
 @built_in
@@ -63,13 +68,16 @@ class SecretTrust(MeshTrust, Trust):
         self._file_secrets: list[Secret] = []
         """The secrets that this node has used; its file has another only if that was replaced by hand."""
         self._remember(secret, *self._used)
-        self._is_replaced = False
-        self._read_error: KeyFileError | None = None
-        """Why the secret's file cannot be read since it last changed."""
-        self._next_reminder = -inf
-        """The loop's time from which a replaced file is reported again."""
-        self._version: tuple[int, ...] = ()
-        """The inode and timestamps of the secret's file when it was last read."""
+        self._file = SecretFile(secret, mesh)
+        self._replacements = secret.replacements
+        self._is_locked_out = False
+        """Whether the node uses a random secret, because its file has a new one with unsafe permissions."""
+        self._peer_keys: set[bytes] = set()
+        self._proven: BoundedTable[bytes, None] | None = None
+        """Further keys whose owners have proved the secret since it was replaced; None until it is replaced."""
+        self._next_reminder = inf
+        """The loop's time from which a file that cannot be used is reported; infinity while it can be used."""
+        self._save_error = ""
         self._saved = secret.successor
         self._shared: Successor | None = None
         """The successor that was last offered to the machine's membership."""
@@ -79,7 +87,7 @@ class SecretTrust(MeshTrust, Trust):
 
     @property
     def secret(self) -> Secret:
-        """The node's own secret, which follows rotations while the node runs."""
+        """The node's own secret, which follows rotations and replacements while the node runs."""
         return self._secret
 
     def server_security(self, may_claim: MayClaim = any_claim) -> NoiseServer:
@@ -92,11 +100,29 @@ class SecretTrust(MeshTrust, Trust):
         """Decide whether to accept a connection whose key has been authenticated."""
         reply = super().__call__(request)
         (key,) = request.credentials
+        self._note_proof(key)
         if reply.status != 200 or all(may_claim(uuid, key) for uuid in claimed_ids(request)):
             return reply
         from covey.security.mechanism import AuthenticationReply
 
         return AuthenticationReply(400, "this identity belongs to another member")
+
+    def admits(self, public_key: bytes) -> bool:
+        if self._proven is None or public_key == self.keys.public_bytes:
+            return True
+        return public_key in self._peer_keys or public_key in self._proven
+
+    def peer_entered(self, public_key: bytes) -> None:
+        self._peer_keys.add(public_key)
+
+    def peer_exited(self, public_key: bytes) -> None:
+        if public_key in self._peer_keys:
+            self._peer_keys.remove(public_key)
+            self._note_proof(public_key)
+
+    def _note_proof(self, public_key: bytes) -> None:
+        if self._proven is not None:
+            self._proven[public_key] = None
 
     def new_id(self) -> UUID:
         return make_id(self._signer.public_bytes, os.urandom(9))
@@ -181,15 +207,19 @@ class SecretTrust(MeshTrust, Trust):
                 self._file_secrets.append(Secret.read(secret.text(), "the secret"))
 
     async def follow(self, listener: TrustListener, timings: Timings) -> None:
-        """Switch to the next secret on time, and keep the secret's file and the peers in sync."""
+        """Follow the secret's file, switch to the next secret on time, and keep the file and the peers in sync."""
         must_announce = True
+        if self._secret.path:
+            self._has_news.set()  # The secret may have been loaded long ago.
         try:
             while True:
                 if must_announce and self.list_number:  # The number is 0 while this machine's clock is wrong.
                     must_announce = False
                     listener.list_changed()
+                # All programs of a machine check at the same moment, so that they change their secret together.
+                delay = timings.secret_check - time.time() % timings.secret_check
                 # This is cheaper than a timeout, which raises two exceptions each time.
-                timer = asyncio.get_running_loop().call_later(timings.secret_check, self._has_news.set)
+                timer = asyncio.get_running_loop().call_later(delay, self._has_news.set)
                 try:
                     await self._has_news.wait()
                 finally:
@@ -200,61 +230,72 @@ class SecretTrust(MeshTrust, Trust):
         finally:
             is_saved = self._secret.successor == self._saved == self._shared
             if not is_saved:  # A short command may leave at once.
-                await self._sync_file(listener)
+                await self._sync_file(NO_LISTENER)
 
     async def _sync_file(self, listener: TrustListener) -> bool:
         """Read the secret's file, then save what it lacks; return whether it had news for the peers."""
-        self._version, stored = await asyncio.to_thread(self._read)
-        is_news = self._merge(stored, listener)
-        self._warn_if_replaced()
-        if (successor := self._secret.successor) != self._saved:
-            await asyncio.to_thread(self._save)
+        reading = await asyncio.to_thread(self._file.read) if self._secret.path else Reading()
+        is_news = self._apply(reading, listener)
+        successor = self._secret.successor
+        if successor != self._saved and await asyncio.to_thread(self._save):
             self._saved = successor
-        if successor != self._shared:
-            await asyncio.to_thread(self._save_for_machine)
+        if successor != self._shared and await asyncio.to_thread(self._save_for_machine):
             self._shared = successor
         return is_news
 
-    def _save_for_machine(self) -> None:
-        """As root, also update the machine's copy of this secret, which a personal membership may hide."""
-        if own_uid() != 0 or not is_folder_name(self._mesh):
-            return
-        path = os.path.join(system_store().folder(self._mesh), SECRET_FILE)
-        if os.path.abspath(path) == self._secret.path:
-            return
-        with contextlib.suppress(KeyFileError):
-            shared = Secret.load(path)
-            if shared.take_from(self._secret, time.time()):
-                shared.save_rotation()
-
-    def _read(self) -> tuple[tuple[int, ...], Secret | None]:
-        """Return the version of the secret's file, and its content if that has changed."""
-        self._read_error = None
-        try:
-            status = os.stat(self._secret.path)
-            # Deployment tools may give the new file the modification time of the old one.
-            version = (status.st_ino, status.st_mtime_ns, status.st_ctime_ns)
-            if version != self._version:
-                return version, Secret.load(self._secret.path)
-        except KeyFileError as error:
-            if self._version:  # A pipe is never readable again, nor is root's file after dropping privileges.
-                self._read_error = error
-        except OSError:
-            pass
-        return self._version, None
-
-    def _merge(self, stored: Secret | None, listener: TrustListener) -> bool:
-        """Adopt what `covey secret rotate` has added, so that saving cannot undo it; return whether it is news."""
+    def _apply(self, reading: Reading, listener: TrustListener) -> bool:
+        """Adopt what the file holds; return whether it has news for the peers."""
         now = time.time()
-        is_news = stored is not None and self._secret.take_from(stored, now)
+        self._restart_if_replaced(now, listener)  # Another node may share the `Secret`.
+        stored = reading.secret
+        is_news = False
+        if stored is not None and reading.error is None:
+            is_news = self._adopt(stored, now, listener)
+            listener.seeds_stored(reading.seeds)
+        elif stored is not None and stored not in self._file_secrets and not self._is_locked_out:
+            # The old secret must stop working, but others may have read the new one.
+            self._is_locked_out = True
+            self._next_reminder = -inf
+            self._secret.become(Secret.generate())
+            self._restart_if_replaced(now, listener)
         self._advance_rotation(now, listener)
-        if stored is not None:
-            self._is_replaced = stored not in self._file_secrets
-            if self._secret.successor == stored.successor:
-                self._saved = stored.successor
-            elif self._is_outdated(stored, now):
-                self._saved = None
+        self._warn_if_unusable(reading.error)
         return is_news
+
+    def _adopt(self, stored: Secret, now: float, listener: TrustListener) -> bool:
+        """Adopt a new secret, or what `covey secret rotate` has added; return whether there is news for the peers."""
+        self._is_locked_out = False
+        self._secret.path = stored.path
+        self._secret.version = stored.version
+        is_news = self._secret.take_from(stored, now)
+        self._advance_rotation(now, listener)
+        if stored not in self._file_secrets:
+            _log.info("mesh %r now uses the secret in %s", self._mesh, stored.path)
+            self._secret.become(stored)
+            self._restart_if_replaced(now, listener)
+            is_news = stored.successor is not None
+        if self._secret.successor == stored.successor:
+            self._saved = stored.successor
+        elif self._is_outdated(stored, now):
+            self._saved = None
+        return is_news
+
+    def _restart_if_replaced(self, now: float, listener: TrustListener) -> None:
+        """Renew all keys as a rotation does, but without an overlap, and expel all peers."""
+        if self._replacements == self._secret.replacements:
+            return
+        self._replacements = self._secret.replacements
+        self._secret.advance_rotation(now)
+        self._used = self._secret.in_use
+        self._file_secrets = []
+        self._remember(self._secret, *self._used)
+        self._saved = self._secret.successor
+        self._last_received = b""
+        self._peer_keys.clear()
+        self._proven = BoundedTable(_MAX_PROVEN)
+        listener.secret_replaced()
+        self.rekeyed.set()
+        listener.sealing_key_added()
 
     def _is_outdated(self, stored: Secret, now: float) -> bool:
         """Whether the file lacks our next secret, for example because it was restored from a backup."""
@@ -264,35 +305,60 @@ class SecretTrust(MeshTrust, Trust):
         # A successor that is not due may only seem so because this machine's clock is wrong.
         return stored.successor is None or stored.successor.is_due(now)
 
-    def _warn_if_replaced(self) -> None:
+    def _warn_if_unusable(self, error: KeyFileError | None) -> None:
         now = asyncio.get_running_loop().time()
-        if self._is_replaced:
-            problem = f"the secret in {self._secret.path} has been replaced, but this program still uses the old one"
-        elif self._read_error is not None:
-            problem = (
-                f"this program uses the old secret, and cannot read the changed file ({self._read_error})"
-            )
-        else:
-            self._next_reminder = -inf
-            return
-        if now >= self._next_reminder:
+        if error is None:
+            self._next_reminder = inf
+        elif self._next_reminder == inf:
+            self._next_reminder = now + _WRITE_TIME
+        elif now >= self._next_reminder:
             self._next_reminder = now + _REMINDER_INTERVAL
-            _log.warning(
-                "%s: former members of mesh %r have access until you restart it", problem, self._mesh
-            )
+            if self._is_locked_out:
+                _log.warning(
+                    "mesh %r has no peers until its new secret is safe to use: %s", self._mesh, error
+                )
+            else:
+                _log.warning(
+                    "mesh %r keeps its secret, as the changed file cannot be used: %s", self._mesh, error
+                )
 
-    def _save(self) -> None:
-        if self._is_replaced:  # Saving would let the members of the old secret back in.
-            return
+    def _save_for_machine(self) -> bool:
+        """As root, also update the machine's copy of this secret, which a personal membership may hide.
+
+        Return False if that must be tried again.
+        """
+        if own_uid() != 0 or not is_folder_name(self._mesh):
+            return True
+        path = os.path.join(system_store().folder(self._mesh), SECRET_FILE)
+        if os.path.abspath(path) == self._secret.path:
+            return True
+        is_outdated = False
         try:
+            shared = Secret.load(path)
+            is_outdated = shared.take_from(self._secret, time.time())
+            if is_outdated:
+                shared.save_rotation()
+        except KeyFileError:
+            return not is_outdated
+        return True
+
+    def _save(self) -> bool:
+        """Save the next secret; return whether that has succeeded."""
+        try:
+            if self._secret.path and not self._file.is_unchanged():  # Saving could overwrite a new secret.
+                raise KeyFileError(self._secret.path, "is missing or has changed")
             path = self._secret.save_rotation()
         except KeyFileError as error:
-            _log.warning(
-                "the next secret of mesh %r cannot be saved (%s); copy the new file here before the old secret expires",
-                self._mesh,
-                error,
-            )
-            return
+            if str(error) != self._save_error:
+                _log.warning(
+                    "the next secret of mesh %r cannot be saved (%s); covey keeps trying, but if that fails, copy the "
+                    "new file here before the old secret expires",
+                    self._mesh,
+                    error,
+                )
+            self._save_error = str(error)
+            return False
+        self._save_error = ""
         if path != self._secret.path:
             _log.warning(
                 "the next secret of mesh %r was saved only for this user, in %s; for other users, update %s before the "
@@ -301,3 +367,4 @@ class SecretTrust(MeshTrust, Trust):
                 path,
                 self._secret.path,
             )
+        return True

@@ -278,7 +278,7 @@ class NoiseServerMechanism(NoiseMechanism):
             raise HandshakeFailed("NOISE: HELLO has an unexpected payload")
         self._send(make_command(WELCOME, noise.write_message()))
         self._plan.pending.count_welcome()
-        self._expect(INITIATE, lambda initiate: self._receive_initiate(initiate, noise))
+        self._expect(INITIATE, lambda initiate: self._receive_initiate(initiate, noise, psk))
 
     def _fresh_message(self, message: bytes) -> bytes | None:
         """Return Noise's first message, or None if the client must first prove with RETRY that it is not a replay."""
@@ -302,7 +302,9 @@ class NoiseServerMechanism(NoiseMechanism):
             raise HandshakeFailed(f"NOISE: the pattern {pattern.name} is not accepted here")
         return pattern, suite
 
-    def _receive_initiate(self, data: bytes, noise: HandshakeState) -> None:
+    def _receive_initiate(self, data: bytes, noise: HandshakeState, psk: bytes) -> None:
+        if self._plan.psks is not None and psk not in self._plan.psks():
+            raise HandshakeFailed("NOISE: the pre-shared key was replaced during the handshake")
         if noise.is_complete:
             receiving, sending = noise.split()
             payload = receiving.decrypt(b"", data)

@@ -156,7 +156,7 @@ async def test_a_node_that_leaves_as_soon_as_it_has_a_peer_saves_the_next_secret
 @pytest.mark.parametrize("leaves_at_once", [False, True])
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_next_secret_is_saved_when_it_arrives_unless_the_file_was_replaced(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, *, leaves_at_once: bool, is_replaced: bool
+    tmp_path: Path, *, leaves_at_once: bool, is_replaced: bool
 ) -> None:
     sender, path, now = Secret(bytes(32)), tmp_path / "s", int(time.time())
     sender.save(path)
@@ -168,7 +168,7 @@ async def test_a_next_secret_is_saved_when_it_arrives_unless_the_file_was_replac
     sender.succeed(Successor(b"N" * 32, now + 5000, now + 6000), now)
     assert trust.apply_list(sender.tell_successor(now))
     if not leaves_at_once:
-        await until(lambda: Secret.load(path).successor is not None or "restart" in caplog.text)
+        await until(lambda: Secret.load(path).successor is not None or trust.secret == Secret(b"R" * 32))
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task

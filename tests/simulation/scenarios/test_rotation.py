@@ -36,34 +36,7 @@ async def test_a_new_secret_spreads_and_takes_effect_without_exits(world, tmp_pa
         await add(name, new)
         await mesh.talk()
     assert not mesh.exits
-    assert "has been replaced" not in caplog.text
-
-
-@simulated
-async def test_a_replaced_secret_is_reported_at_once_and_every_ten_minutes(world, tmp_path, caplog):
-    path = tmp_path / "secret"
-    Secret(bytes(32)).save(path)
-    await Mesh(world, "link").add(secret=Secret.load(path))
-    await asyncio.sleep(20)
-    before = path.stat()
-    Secret(bytes(range(32))).save(path, overwrite=True)
-    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
-    for seconds, warnings in ((10, 1), (580, 1), (30, 2)):
-        await asyncio.sleep(seconds)
-        assert caplog.text.count("have access until you restart it") == warnings
-
-
-@simulated
-async def test_a_replacement_that_cannot_be_read_is_reported(world, tmp_path, caplog):
-    path = tmp_path / "secret"
-    Secret(bytes(32)).save(path)
-    await Mesh(world, "link").add(secret=Secret.load(path))
-    await asyncio.sleep(20)
-    Secret(bytes(range(32))).save(path, overwrite=True)
-    path.chmod(0o666)
-    await asyncio.sleep(10)
-    assert caplog.text.count("have access until you restart it") == 1
-    assert "chmod" in caplog.text
+    assert "cannot be" not in caplog.text
 
 
 @simulated
@@ -76,7 +49,7 @@ async def test_the_next_secret_is_saved_again_in_a_restored_file(world, tmp_path
     Secret(bytes(32)).save(path, overwrite=True)
     await asyncio.sleep(10)
     assert Secret.load(path).successor == secret.successor
-    assert "has been replaced" not in caplog.text
+    assert "cannot be" not in caplog.text
 
 
 @simulated

@@ -143,7 +143,7 @@ class SecretPasswords:
         in_use = self._secret.in_use
         successor = self._secret.successor
         has_grace = successor is not None and time.time() < successor.ends + self._grace
-        state = (in_use, successor, has_grace)
+        state = (in_use, successor, has_grace, self._secret.replacements)
         # `still_admits` runs regularly for every session, so the identifiers are derived only after a change.
         if self._state != state:
             self._state = state

@@ -1,0 +1,83 @@
+"""Reads the file of a running node's secret again, to notice that the secret has been replaced."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from covey.errors import KeyFileError
+from covey.security.key_file import file_version
+from covey.security.member_files import SECRET_FILE, is_folder_name, seeds_in, stores
+from covey.security.own_secret import is_own_secret
+from covey.security.secret import Secret, load_unchecked
+from covey.values import Value
+
+
+class Reading(Value):
+    """The result of one check of the file."""
+
+    secret: Secret | None = None
+    """The secret in a file that has changed. If there is an `error` too, it must not be used."""
+    error: KeyFileError | None = None
+    """Why a changed file cannot be loaded."""
+    seeds: tuple[str, ...] = ()
+    """The seeds that `covey join` has stored with that secret."""
+
+
+class SecretFile:
+    """The file of a secret, and the memberships that would take precedence over it.
+
+    A membership of lower precedence never applies, because the file may be missing only for a moment.
+    """
+
+    def __init__(self, secret: Secret, mesh: str) -> None:
+        self._secret = secret
+        self._last_read = secret.path, secret.version
+        self._memberships: list[str] = []
+        """The paths at which a membership's secret can be, by falling precedence."""
+        was_found = secret.is_membership or is_own_secret(secret)
+        if was_found and is_folder_name(mesh):
+            folders = (store.folder(mesh) for store in stores())
+            self._memberships = [os.path.abspath(os.path.join(folder, SECRET_FILE)) for folder in folders]
+
+    def read(self) -> Reading:
+        """Check the files, and return the first valid secret if its file has changed. This blocks."""
+        error = None
+        for path in self._paths():
+            version = file_version(path)
+            if not version:
+                continue
+            if (path, version) == self._last_read:
+                break
+            reading = self._load(path, version)
+            if reading.secret is not None:
+                return reading
+            error = error or reading.error
+        return Reading(error=error)
+
+    def is_unchanged(self) -> bool:
+        """Whether the file is still as it was when a usable secret was last read from it. This blocks."""
+        path, version = self._last_read
+        return bool(version) and file_version(path) == version
+
+    def _paths(self) -> list[str]:
+        current = self._secret.path
+        if current in self._memberships:
+            return self._memberships[: self._memberships.index(current) + 1]
+        return [*self._memberships, current]
+
+    def _load(self, path: str, version: tuple[int, ...]) -> Reading:
+        try:
+            secret = Secret.load(path)
+        except KeyFileError as error:
+            with suppress(KeyFileError):
+                unsafe = load_unchecked(path)
+                self._last_read = path, ()
+                return Reading(secret=unsafe, error=error)
+            return Reading(error=error)
+        self._last_read = path, version
+        seeds: tuple[str, ...] = ()
+        if path in self._memberships:
+            with suppress(KeyFileError):  # A new node reports a damaged file.
+                seeds = seeds_in(os.path.dirname(path))
+        return Reading(secret=secret, seeds=seeds)
