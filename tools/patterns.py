@@ -15,15 +15,15 @@ from .options import Command
 T = TypeVar("T")
 
 PATTERN_HELP = (
-    "A pattern without * is a prefix: temp/ matches temp/kitchen, and motor/1 also matches motor/10 unless --exact is"
-    " given. * matches one level or a part of one ('robot/*/pose'), and ** any number of levels ('robot/**')."
+    "A pattern matches whole levels: motor/1 matches motor/1 and motor/1/speed, but not motor/10. * matches one level"
+    " or a part of one ('robot/*/pose', 'cam*'), and ** any number of levels ('robot/**')."
 )
 
 
 def pattern_options(command: Command) -> Command:
     """Add --exact, and replace `{patterns}` in the command's help with the rules for patterns."""
     command.__doc__ = (command.__doc__ or "").replace("{patterns}", PATTERN_HELP)
-    text = "A pattern without * selects only that topic, instead of all that begin with it."
+    text = "A pattern without * selects only that topic, and none below it."
     return click.option("--exact", is_flag=True, help=text)(command)
 
 

@@ -34,7 +34,7 @@ from .losses import Losses
 from .marks import is_state
 from .message import Messages, T, TopicMessage
 from .message_queue import MESSAGES_LIMIT, MessageQueue
-from .pattern import PrefixWarnings, TopicPattern
+from .pattern import TopicPattern
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
 _log = get_logger(__name__)
@@ -155,8 +155,6 @@ class Inbox(MessageQueue, Generic[T]):
         """For a snapshot, the names of the peers that have begun to answer, or have exited and may have had values."""
         self.spares_evasive = False
         """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
-        self.prefix_warnings = PrefixWarnings()
-        """The subscriptions of a node share this, so that each pattern is reported once."""
         self._has_warned_of_delay = False
 
         # How the application takes its messages.
@@ -176,10 +174,6 @@ class Inbox(MessageQueue, Generic[T]):
         self._builds_models = self._converts and any(map(is_pydantic, alternatives(kind)))
 
     # -- received messages
-
-    def note_topic(self, topic: bytes) -> None:
-        """Record that messages of a matching topic are about to be delivered."""
-        self.prefix_warnings.check(self.matcher, topic)
 
     def put(self, message: TopicMessage[Any]) -> None:
         """Queue a message."""

@@ -1,4 +1,4 @@
-"""Subscription patterns: a topic prefix, one topic, or a pattern with wildcards."""
+"""Subscription patterns: a topic with all below it, one topic, or a pattern with wildcards."""
 
 from __future__ import annotations
 
@@ -9,9 +9,7 @@ from typing import Generic, TypeVar
 
 from covey.bounded import BoundedTable
 from covey.errors import OptionError
-from covey.logs import get_logger
 
-_log = get_logger(__name__)
 MAX_TOPIC_BYTES = 0xFFFF
 """The limit for a topic or a prefix."""
 MAX_PATTERN_BYTES = 4096
@@ -25,8 +23,8 @@ _MAX_KEYS = 8
 """Maximum number of a pattern's `keys`, `end_keys` and `literals`. They only narrow a search, so a few suffice."""
 _MAX_TAIL_BYTES = 256
 """The length to which `_tails` cuts its results, whose total size would otherwise be quadratic in the topic's."""
-_MAX_WARNED = 1000
-"""The patterns for which a warning is remembered. A program may make up ever new ones."""
+_SEPARATORS = (".", ":", "-", "_")
+"""Other systems separate the parts of a name with these, so a pattern that ends in one is meant as a partial level."""
 _MAX_ASSIGNED = 100_000
 """The topics whose first matching pattern is remembered. Any other topic is only matched again."""
 _Level = Callable[[bytes], bool]
@@ -37,17 +35,18 @@ class TopicPattern:
     """A pattern that is compared with topics level by level. Levels are the parts between slashes.
 
     `*` matches one level or a part of one, and `**` any number of levels, including none. A pattern without wildcards
-    is a prefix: `temp/` matches `temp/kitchen`. Matching takes O(pattern levels * topic levels) comparisons.
+    also matches the levels below it: `temp` matches `temp/kitchen`, but not `tempo`. Matching takes
+    O(pattern levels * topic levels) comparisons.
 
     Args:
         exact: a pattern without wildcards matches only that topic. One with wildcards always covers whole topics.
 
     Attributes:
         text: the pattern as it was given.
+        wire_text: the pattern as publishers get it. To them, one without wildcards is a prefix of bytes.
         prefix: the start of every matching topic. Publishers that do not support wildcards get this instead.
         is_prefix: whether every topic with this prefix matches.
         is_exact: whether only the topic `text` matches.
-        ends_in_level: whether it is a prefix that can match a part of a level, as `motor/1` does in `motor/10`.
         keys: for a pattern with wildcards, how some levels of every matching topic begin. A whole level has a final
             slash.
         end_keys: how some of their levels end, backwards; compare `end_keys`.
@@ -55,30 +54,41 @@ class TopicPattern:
         size: its approximate memory use in bytes.
 
     Raises:
-        OptionError: `**` is not a level of its own, or the pattern is too long.
+        OptionError: `**` is not a level of its own, the pattern is too long, or it evidently ends inside a level.
     """
 
     __slots__ = (
-        "_levels", "end_keys", "ends_in_level", "is_exact", "is_prefix", "keys", "literals", "prefix", "size", "text",
+        "_levels", "end_keys", "is_exact", "is_prefix", "keys", "literals", "prefix", "size", "text", "wire_text",
     )  # fmt: skip
 
     def __init__(self, text: str, *, exact: bool = False) -> None:
         self.text = text
         encoded = text.encode()
         is_plain = b"*" not in encoded
-        self.is_prefix = is_plain and not exact
+        includes_below = is_plain and not exact
+        self.is_prefix = includes_below and text[-1:] in ("", "/")
         self.is_exact = is_plain and bool(exact)
-        self.ends_in_level = self.is_prefix and encoded[-1:] not in (b"", b"/")
+        self.wire_text = text
+        # A longer pattern is sent as a prefix, and the subscriber discards what does not match.
+        if includes_below and not self.is_prefix and len(encoded + b"/**") <= MAX_PATTERN_BYTES:
+            self.wire_text = f"{text}/**"
         self.keys: tuple[bytes, ...] = ()
         self.end_keys: tuple[bytes, ...] = ()
         self.literals: tuple[bytes, ...] = ()
         self.prefix = encoded
-        self.size = _PATTERN_OVERHEAD + 2 * len(encoded) + _STAR_OVERHEAD * encoded.count(b"*")
+        sent = self.wire_text.encode()  # Both ends must count the same size against their limit.
+        self.size = _PATTERN_OVERHEAD + 2 * len(sent) + _STAR_OVERHEAD * sent.count(b"*")
         self._levels: list[_Level | None] = []
         """The check for each level, or None for `**`. A pattern without wildcards has none."""
         limit = MAX_TOPIC_BYTES if is_plain else MAX_PATTERN_BYTES
         if len(encoded) > limit:
             raise OptionError("pattern", f"must have at most {limit} bytes; got {len(encoded)}")
+        if includes_below and text.endswith(_SEPARATORS):
+            raise OptionError(
+                "pattern",
+                f"matches whole levels, which only slashes separate; got {text!r}. Write {text + '*/**'!r} for all"
+                " topics that begin with it, or use exact=True or --exact for that one topic",
+            )
         if is_plain:
             return
 
@@ -101,6 +111,15 @@ class TopicPattern:
                 raise OptionError("pattern", reason)
             else:
                 self._levels.append(_level(level))
+
+    @classmethod
+    def from_wire(cls, text: str, *, exact: bool) -> TopicPattern:
+        """Return the pattern that a subscriber has sent; see `wire_text`."""
+        pattern = cls(text, exact=True)
+        if pattern.is_exact and not exact:
+            pattern.is_exact = False
+            pattern.is_prefix = True
+        return pattern
 
     @classmethod
     def of_prefix(cls, prefix: bytes) -> TopicPattern:
@@ -129,7 +148,9 @@ class TopicPattern:
                 if topic.find(literal) < 0:
                     return False
             return _match(self._levels, topic.split(b"/"))
-        return self.is_prefix or len(topic) == len(self.prefix)
+        if self.is_prefix or len(topic) == len(self.prefix):
+            return True
+        return not self.is_exact and topic.startswith(b"/", len(self.prefix))
 
     def __repr__(self) -> str:
         options = ", exact=True" if self.is_exact else ""
@@ -237,25 +258,6 @@ class FirstMatch:
             place = min(self._index.find(topic.encode()), default=0)
             self._places[topic] = place
         return place
-
-
-class PrefixWarnings:
-    """Warns once for each plain pattern that has matched only part of a level, which is rarely intended."""
-
-    def __init__(self) -> None:
-        self._warned: BoundedTable[str, None] = BoundedTable(_MAX_WARNED)
-
-    def check(self, pattern: TopicPattern, topic: bytes) -> None:
-        """Check a topic that has matched a pattern."""
-        end = len(pattern.prefix)
-        splits_level = pattern.ends_in_level and topic[end : end + 1] not in (b"", b"/")
-        if splits_level and pattern.text not in self._warned:
-            self._warned[pattern.text] = None
-            _log.warning(
-                "%r also matches the topic %r, because a pattern without * is a prefix. Use exact=True or --exact for"
-                " that one topic, or %r to match all without this warning",
-                pattern.text, topic.decode(errors="replace"), f"{pattern.text}*/**",
-            )  # fmt: skip
 
 
 def level_keys(topic: bytes) -> dict[bytes, None]:

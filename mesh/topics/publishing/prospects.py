@@ -339,6 +339,6 @@ def _matches_any(patterns: Iterable[TopicPattern], topics: list[bytes], prospect
 @lru_cache(1024)  # Most interests repeat the patterns of earlier ones.
 def _pattern(text: str, use: int) -> TopicPattern:
     try:
-        return TopicPattern(text, exact=bool(use & Use.EXACT))
+        return TopicPattern.from_wire(text, exact=bool(use & Use.EXACT))
     except OptionError as cause:
         raise ProtocolError(f"an invalid interest: {cause}") from cause

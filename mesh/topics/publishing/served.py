@@ -231,8 +231,6 @@ class LocalSubscription(ServedSubscription):
         if manager.tombstones.is_signed:  # The file may have them from another keeper, which proves nothing.
             keeper = manager.host.as_peer()
             messages = [replace(message, sender=keeper, _publisher=message.sender) for message in messages]
-        for topic in {message.topic for message in page}:
-            self.inbox.note_topic(topic.encode())
         if batched:
             self.inbox.put_many(messages, waits=True)
             return

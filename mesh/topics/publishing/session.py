@@ -261,7 +261,7 @@ class Session(Recipient):
             self.pipe.link.widen_send_buffer()  # Only the kernel sends while an event loop is blocked.
 
     def _open(self, multiplexer: Multiplexer, request: Open) -> None:
-        pattern = TopicPattern(request.pattern, exact=request.exact)
+        pattern = TopicPattern.from_wire(request.pattern, exact=request.exact)
         if request.wants & WANTS_COUNTERS:
             self._content.watch(self, request.id, pattern, request.wants)
             self._has_watched = True

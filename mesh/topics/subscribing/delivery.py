@@ -113,7 +113,6 @@ class Delivery:
             if not self._may_receive(stream.subscription, topic):
                 refused.add(name)
                 continue
-            stream.subscription.note_topic(topic)
             if len(stream.checked_topics) >= _MAX_CHECKED_TOPICS:
                 stream.checked_topics.clear()
             if not wills.covers(name) and len(name) <= _MAX_CHECKED_LENGTH:
@@ -200,10 +199,7 @@ class Delivery:
         """Handle a STORED, RETAINED or HISTORY frame."""
 
         def is_wanted(topic: bytes) -> bool:
-            if not self._may_receive(subscription, topic):
-                return False
-            subscription.note_topic(topic)
-            return True
+            return self._may_receive(subscription, topic)
 
         shift = self._progress.clock.shift
         # A keeper cannot prove who has published a message, so where nodes have keys it is named as the sender.

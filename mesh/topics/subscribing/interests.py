@@ -68,7 +68,7 @@ class Interests:
             use |= Use.KEEPER
         if subscription.is_snapshot or subscription.is_barrier:
             use |= Use.SNAPSHOT
-        pattern = subscription.pattern, use
+        pattern = subscription.matcher.wire_text, use
         self._next_version()
         self._added[subscription] = pattern, self.version
         if _needs_all_publishers(subscription):

@@ -93,6 +93,5 @@ class LocalDelivery:
 
 
 def _put(subscription: Inbox[Any], message: TopicMessage[Any]) -> None:
-    subscription.note_topic(message.topic.encode())
     if not message.keep or subscription.ledger.admit_kept(message):
         subscription.put(message)

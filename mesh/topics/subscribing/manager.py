@@ -430,7 +430,6 @@ class SubscriptionManager(Registry):
             for subscription in wanted:
                 is_new = progress.stream(subscription).note_will(message)
                 if is_new and (will := subscription.ledger.admit_will(message)) is not None:
-                    subscription.note_topic(topic)
                     subscription.put(will)
         for subscription in self.subscriptions:
             subscription.publisher_lost(uuid)
@@ -538,7 +537,7 @@ class SubscriptionManager(Registry):
         """Remember the subscriptions for which a publisher has said that it has messages."""
         owed = self._owed.get(uuid, {})
         for subscription in self.interests.covered_by(solicitation.version):
-            digest = digest_of(subscription.pattern, is_exact=subscription.matcher.is_exact)
+            digest = digest_of(subscription.matcher.wire_text, is_exact=subscription.matcher.is_exact)
             if digest in solicitation.owed and not subscription.is_snapshot:
                 owed.setdefault(subscription.id, solicitation.time)
         self._owed[uuid] = owed

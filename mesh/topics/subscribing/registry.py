@@ -10,7 +10,7 @@ from covey.errors import OptionError
 
 from ...peer import Peer
 from ..host import AccessPolicy, TopicHost
-from ..pattern import PatternIndex, PrefixWarnings
+from ..pattern import PatternIndex
 from ..tombstones import TombstoneLog
 from ..wire import MAX_SUBSCRIPTIONS, MAX_TOTAL_PATTERN_BYTES, MAX_WATCHES
 from .wills import WillRegistry
@@ -29,7 +29,6 @@ class Registry:
         self.wills = WillRegistry()
         self.by_id: dict[int, Inbox[Any]] = {}
         self._index: PatternIndex[Inbox[Any]] = PatternIndex()
-        self._prefix_warnings = PrefixWarnings()
         self._pattern_bytes = 0
         self._dropped = 0
         """Messages that closed subscriptions dropped."""
@@ -46,7 +45,6 @@ class Registry:
         self._pattern_bytes += subscription.matcher.size
         self.by_id[subscription.id] = subscription
         self._index.add(subscription, subscription.matcher)
-        subscription.prefix_warnings = self._prefix_warnings
         self._replay_tombstones(subscription)
 
     def _unregister(self, subscription: Inbox[Any]) -> None:

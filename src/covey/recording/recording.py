@@ -17,7 +17,7 @@ from covey.escaping import printable
 from covey.logs import get_logger
 from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage, fields_for
-from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern
+from covey.mesh.topics.pattern import PatternIndex, TopicPattern
 from covey.mesh.topics.properties import DELETED, Attributes
 from covey.mesh.values.codec import Encoding
 
@@ -80,7 +80,6 @@ class Recording:
 
     def __init__(self, paths: Sequence[str | os.PathLike[str]]) -> None:
         self.paths = paths
-        self._prefix_warnings = PrefixWarnings()
         self.missed = 0
 
     def __repr__(self) -> str:
@@ -138,11 +137,7 @@ class Recording:
         index = PatternIndex.of(wanted)
 
         def is_wanted(topic: str) -> bool:
-            encoded = topic.encode()
-            found = [*index.find(encoded)]
-            for position in found:
-                self._prefix_warnings.check(wanted[position], encoded)
-            return bool(found)
+            return next(index.find(topic.encode()), None) is not None
 
         return self._read(is_wanted, begin, end)
 

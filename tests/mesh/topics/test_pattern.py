@@ -8,7 +8,7 @@ import re
 import pytest
 
 from covey.errors import OptionError
-from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern, without_mqtt
+from covey.mesh.topics.pattern import PatternIndex, TopicPattern, without_mqtt
 from tests.marks import further_seeds_repeat
 from tests.mesh.topics.generated import random_pattern, random_topic
 
@@ -18,6 +18,8 @@ from tests.mesh.topics.generated import random_pattern, random_topic
     [
         ("", ["", "a", "a/b"], []),
         ("temp/", ["temp/", "temp/kitchen", "temp/a/b"], ["temp", "wind/temp/"]),
+        ("motor/1", ["motor/1", "motor/1/", "motor/1/speed"], ["motor", "motor/10", "motor/10/speed"]),
+        ("sensor.*/**", ["sensor.temp", "sensor.temp/max"], ["sensor", "sensors"]),
         ("robot/*/pose", ["robot/7/pose", "robot//pose"], ["robot/pose", "robot/7/8/pose", "robot/7/pose/x"]),
         ("robot/**", ["robot", "robot/7", "robot/7/pose"], ["robots", "a/robot"]),
         ("**/pose", ["pose", "robot/7/pose"], ["pose/x", "xpose"]),
@@ -120,19 +122,21 @@ def test_patterns_that_share_each_single_level_are_not_all_compared(monkeypatch)
     assert len(compared) <= 3
 
 
-@pytest.mark.parametrize(
-    ("pattern", "topic", "warns"),
-    [
-        ("motor/1", "motor/10", True),
-        ("motor/1", "motor/1", False),
-        ("motor/1", "motor/1/speed", False),
-        ("motor/", "motor/10", False),
-        ("", "motor/10", False),
-        ("motor/1*/**", "motor/10", False),
-    ],
-)
-def test_a_prefix_that_matches_part_of_a_level_is_reported_once(pattern, topic, warns, caplog):
-    warnings = PrefixWarnings()
-    for _ in range(2):
-        warnings.check(TopicPattern(pattern), topic.encode())
-    assert caplog.text.count("exact=True") == warns
+@pytest.mark.parametrize("pattern", ["sensor.", "site/cam_", "robot-", "urn:"])
+def test_a_partial_level_is_refused_with_the_right_spelling(pattern):
+    with pytest.raises(OptionError, match=re.escape(f"'{pattern}*/**'")):
+        TopicPattern(pattern)
+    assert TopicPattern(pattern, exact=True).matches(pattern.encode())
+
+
+def test_a_pattern_has_the_same_meaning_and_size_at_the_publisher():
+    rng = random.Random(3)
+    for _ in range(2000):
+        pattern, topic = random_pattern(rng), random_topic(rng).encode()
+        received = TopicPattern.from_wire(pattern.wire_text, exact=pattern.is_exact)
+        assert (received.matches(topic), received.size) == (pattern.matches(topic), pattern.size)
+
+
+@pytest.mark.parametrize("prefix", ["motor/1", "sensor.", "x" * 5000])
+def test_a_plain_pattern_on_the_wire_is_a_prefix_of_bytes(prefix):
+    assert TopicPattern.from_wire(prefix, exact=False).matches(f"{prefix}0".encode())

@@ -660,8 +660,8 @@ async def test_a_new_stream_gets_all_kept_values_or_their_count(http, monkeypatc
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("query", "topics"), [("", ["m/10", "m/1/x", "m/1"]), ("?exact=1", ["m/1"])])
-async def test_a_stream_selects_a_prefix_or_one_topic_and_the_node_does_not_warn(http, caplog, query, topics):
+@pytest.mark.parametrize(("query", "topics"), [("", ["m/1/x", "m/1"]), ("?exact=1", ["m/1"])])
+async def test_a_stream_selects_whole_levels_or_one_topic(http, query, topics):
     async with (
         http() as (session, node, _),
         session.get(f"/topics/m/1{query}", headers={"Accept": "text/event-stream"}) as events,
@@ -671,7 +671,8 @@ async def test_a_stream_selects_a_prefix_or_one_topic_and_the_node_does_not_warn
         assert [(await next_event(events))["topic"] for _ in topics] == topics
         async with session.get(f"/topics/m/1{query}") as answer:
             assert await answer.text() == "m/1"
-    assert "is a prefix" not in caplog.text
+        async with session.get("/topics/m.", headers={"Accept": "text/event-stream"}) as answer:
+            assert (answer.status, "'m.*/**'" in await answer.text()) == (400, True)
 
 
 @pytest.mark.integration

@@ -35,7 +35,6 @@ from covey.system.sockets import set_user_timeout
 from ..exchange.ingress import NO_TOPIC
 from ..exchange.services import CALL_TIMEOUT, for_client
 from ..protocol.content_types import decode_content
-from ..protocol.filters import explicit_prefix
 from ..protocol.packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TOO_LARGE, PacketRefused
 from ..protocol.properties import encode_call_properties
 from ..sessions.access import Guest
@@ -372,7 +371,6 @@ class WebApi:
         pattern = request.match_info["topic"]
         is_exact = _is_set(request, "exact")
         if _wants_events(request):
-            pattern = pattern if is_exact else explicit_prefix(pattern)
             return await self._follow(
                 request, guest, inbox_of(self._node.subscribe(pattern, exact=is_exact, own=True))
             )

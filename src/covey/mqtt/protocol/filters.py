@@ -116,14 +116,14 @@ def _first_wildcard(name: str) -> int:
 
 
 def explicit_prefix(pattern: str) -> str:
-    """Spell a prefix that ends inside a level with wildcards, so that the node does not warn of what it matches."""
+    """Return a pattern for all topics with a prefix, even if that ends inside a level."""
     if "*" in pattern:
         return pattern  # It is not a plain prefix.
     if not pattern or pattern.endswith("/"):
         return pattern  # It covers whole levels.
     explicit = f"{pattern}*/**"
     if len(explicit.encode()) > _MAX_PATTERN:
-        return pattern
+        return pattern[: pattern.rfind("/") + 1]
     return explicit
 
 

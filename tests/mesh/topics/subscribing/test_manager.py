@@ -49,17 +49,17 @@ async def test_messages_go_to_the_subscriptions_that_match(
 ) -> None:
     async with (
         subscription(reader, "a") as first,
-        subscription(reader, "ab/*/x") as second,
+        subscription(reader, "a/*/x") as second,
         subscription(reader, "q"),
     ):
         await meet(reader, publisher)
-        await publisher.wait_subscribed("qq", 1)
-        assert publisher.publish("ab/1/x", b"1") == 1
-        assert publisher.publish("ac", b"2") == 1
-        assert publisher.publish("z", b"3") == 0
+        await publisher.wait_subscribed("q/q", 1)
+        assert publisher.publish("a/1/x", b"1") == 1
+        assert publisher.publish("a/c", b"2") == 1
+        assert publisher.publish("ac", b"3") == 0
         assert await take(first, 2) == [b"1", b"2"]
         message = await anext(second)
-        assert (message.topic, message.sender, message.kept) == ("ab/1/x", PEER, False)
+        assert (message.topic, message.sender, message.kept) == ("a/1/x", PEER, False)
         assert abs(message.sent - time.time()) < 5
     assert reader.received() == 2
 
@@ -582,8 +582,8 @@ async def test_own_messages_reach_only_subscriptions_with_own(
     for data in (b"replaced", b"kept", bytes(100_000)):
         publisher.publish("topic", data, keep=2)
     async with (
-        Inbox("t", local.add, local.remove, own=True) as own,
-        subscription(reader, "t") as others,
+        Inbox("topic", local.add, local.remove, own=True) as own,
+        subscription(reader, "topic") as others,
     ):
         publisher.publish("topic", b"x")
         publisher.publish("other", b"y")
