@@ -1,8 +1,8 @@
 """Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins.
 
 A dial-back by datagram needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side
-can connect, a hub must relay (`docs/wire/relay.md`). On a link that the routes miss (`discovery/link_local.py`), a
-further direct attempt and both ends of a dial-back are bound to their interfaces.
+can connect, a hub must relay (`docs/wire/relay.md`). On a link that the routes miss (`discovery/link_local.py`), both
+ends of a dial-back are bound to their interfaces.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class Dialer:
     def _port_for(self, uuid: UUID) -> Iterator[int]:
         """Yield a port that answers on a peer's link if the routes miss that, and otherwise 0 for the mailbox."""
         listening = None
-        if interface := self.interface_to_bind(uuid):
+        if interface := self._interface_to_bind(uuid):
             # Without a free port, or a way to bind to an interface, the mailbox may still be in the peer's reach.
             with suppress(OSError):
                 listening = self.driver.ports.listen_on(interface)
@@ -131,7 +131,7 @@ class Dialer:
             finally:
                 acceptor.stop()
 
-    def interface_to_bind(self, uuid: UUID) -> str:
+    def _interface_to_bind(self, uuid: UUID) -> str:
         """Return the interface of a peer's link if the routes miss that; otherwise empty."""
         return interface_to_bind(self.driver.announcer.direct_place(uuid))
 
@@ -145,7 +145,7 @@ class Dialer:
         with suppress(OSError):
             async with timers.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
                 places = await lookup(address.host, request.port or address.port)
-                sock = await connect(places[0], encode(request.ticket), self.interface_to_bind(caller.uuid))
+                sock = await connect(places[0], encode(request.ticket), self._interface_to_bind(caller.uuid))
             self.driver.adopt(sock, request.target, str(address))
 
     async def is_at_hub(
@@ -318,13 +318,8 @@ class _PeerTransport(TcpTransport):
         delay, head_start = self._dialing.delays(uuid, self._direct_at)
         round_trip = self._driver.table.round_trip(uuid)
         timed = replace(options, connect_timeout=timeouts.CONNECT.at(round_trip))
-        interface = self._dialer.interface_to_bind(uuid) if endpoint.startswith("tcp://") else ""
         connecting = self._connect(endpoint, timed, delay, direct_failed)
         routes = [connecting, self._dial_back(head_start, direct_failed)]
-        if interface:
-            # This suffices if the peer's own routes lead back, and needs no dial-back.
-            bound = replace(timed, bindtodevice=interface)
-            routes.append(self._connect(endpoint, bound, delay, asyncio.Event()))
         timing = asyncio.create_task(self._time_path(), name="timing of a slow dial")
         try:
             sock, (is_direct, hub) = await first_connected(routes)

@@ -283,7 +283,7 @@ class PathSelector:
             return
         # A peer that wants this path may only have a longer hold time.
         may_agree_later = candidate.is_port_open and candidate.is_wanted(now)
-        # A peer of the previous release never agrees to a worse path. This node's own connections still escape.
+        # A peer that cannot reach this node's port there never agrees. This node's own connections still escape.
         moves_alone = is_escaping and now >= held_at
         if candidate.is_port_open and (PathFlag.AGREED in flags or moves_alone):
             moving = PathFlag.MOVING | PathFlag.ESCAPING if is_escaping else PathFlag.MOVING

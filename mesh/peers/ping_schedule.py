@@ -143,9 +143,6 @@ class PingSchedule:
         if is_off_link and health.is_on_ring:
             period = self._slow_round(record, interval)
             due = since + period * self._phase_in_round(record)
-        elif is_off_link and not record.is_connected:
-            period = self._announcement_interval(record)
-            due = since + period * self._phase_in_round(record)
         else:
             period = self._announcement_interval(record)
             due = since + PING_AFTER * period + self.delay

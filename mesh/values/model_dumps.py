@@ -304,9 +304,6 @@ def _own_keys(model: Any) -> Collection[str]:
 @lru_cache(maxsize=_CACHE_SIZE)
 def _needs_aliases(kind: Any) -> bool:
     """Return whether a class and the models within it are sent with their aliases."""
-    # A custom `__init__` starts a new validation, in which nodes of earlier releases accept only aliases.
-    if getattr(kind, "__pydantic_custom_init__", False):
-        return True
     return any(_differ_only_in_aliases(field.annotation) for field in (pydantic_fields(kind) or {}).values())
 
 

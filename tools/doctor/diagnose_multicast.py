@@ -22,7 +22,7 @@ def diagnose_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:
     """Yield the findings of the test with another doctor."""
     if facts.error:
         text = f"multicast for topics was not tested with {peer}: {facts.error}"
-        yield note("topic multicast", text, f"run the same version of covey on {peer}, and try again")
+        yield note("topic multicast", text, f"check that the doctor still runs on {peer}, and try again")
         return
     yield _arrival(facts.outbound, f"to {peer}", peer)
     yield _arrival(facts.inbound, f"from {peer}", "this host")

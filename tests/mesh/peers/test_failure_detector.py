@@ -579,38 +579,6 @@ def test_a_forged_goodbye_does_not_remove_a_stopped_peer() -> None:
     assert watch.names() == ["Entered", "Evasive"]
 
 
-def test_an_off_link_peer_is_queried_once_per_interval_at_any_latency() -> None:
-    watch = Watch()
-    watch.meet(ONE, via="etcd")
-    answers: list[float] = []
-    for _ in range(6000):
-        asked = watch.asked
-        watch.pass_time(0.01)
-        if watch.asked > asked:
-            answers.append(watch.now + 0.3)
-        if answers and watch.now >= answers[0]:
-            answers.pop(0)
-            watch.table.heard(ONE, None, watch.now)
-    assert watch.names() == ["Entered"]
-    assert 55 <= watch.asked <= 65
-
-
-def test_one_query_serves_both_off_link_peers() -> None:
-    watches = [Watch(), Watch()]
-    other = {0: UUID(int=0x1000), 1: UUID(int=0xF000)}
-    for number, watch in enumerate(watches):
-        watch.table.met(other[number], ADVERTISEMENT, PLACE, watch.now, "etcd")
-    for _ in range(3000):
-        for number, watch in enumerate(watches):
-            asked = watch.asked
-            watch.pass_time(0.01)
-            if watch.asked > asked:
-                watches[1 - number].table.heard(other[1 - number], None, watch.now)
-                watch.table.heard(other[number], None, watch.now)
-    assert watches[0].asked > 35
-    assert watches[1].asked == 0
-
-
 def test_changes_are_sent_to_off_link_peers_in_batches_until_answered() -> None:
     watch = Watch(interval=40.0)
     far = [UUID(int=number) for number in range(1, 101)]
