@@ -1,28 +1,27 @@
-"""Runs a bridge: waits while another member serves the same route, and otherwise stays connected to the broker."""
+"""Runs a bridge: keeps it connected to the broker, and queues the mesh's messages while it is not."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-import time
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError
 from covey.logs import get_logger
 from covey.mesh.topics.marks import is_deletion, is_last_words
 from covey.mesh.topics.subscription import inbox_of
-from covey.timers import wait_event
 from covey.unexpected import contained, run_until_one_ends
 
+from .backlog import Backlog
 from .client import BrokerClient
+from .identifier import default_client_id
 from .kept import MAX_BYTES
 from .losses import LossLog
 from .route import BridgeRoute, digest, machine_id
-from .session import MAX_MEMBERS, BridgeState, Session, is_mqtt_topic, marks_of
+from .session import BridgeState, Session, is_mqtt_topic, marks_of
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -33,13 +32,9 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 _RETRY_DELAY = 1.0
 _POLL_INTERVAL = 0.2
-"""Seconds between checks of the mesh's members. A standby takes over this much later, which is little next to the
-detection of a failure."""
-_HOLD_TIME = 10.0
-"""Seconds for which messages are held while the connection is down. After that they are dropped, since they may be
-commands."""
-_MAX_SILENCE = 65.0
-"""Seconds for which a silent outage can go unnoticed: twice the client's keep-alive, and a margin."""
+"""Seconds between checks of the mesh's members."""
+_HANDOVER_TIME = 5.0
+"""Seconds for which a new bridge waits for an older one to leave the mesh, since it may be stopping."""
 
 
 class Bridge:
@@ -49,7 +44,7 @@ class Bridge:
         node: a running node that was created with the route's headers.
         route: the broker and the topics.
         tls: settings for an encrypted connection; None trusts the system's certificate authorities.
-        client_id: the MQTT client identifier; empty to generate a unique one.
+        client_id: the MQTT client identifier; empty for one that is unique, and survives restarts.
         site: distinguishes meshes with the same name on this machine. It must not change between restarts.
     """
 
@@ -65,14 +60,15 @@ class Bridge:
         self._node = node
         self._route = route
         self._tls = tls
-        self._client_id = client_id or f"covey-{digest(node.uuid)}"
-        self._site = digest(machine_id(), node.mesh, site)
+        self._client_id = client_id or default_client_id(node.mesh, site, route.filters, str(route.address))
         self._losses = LossLog(str(route.address))
+        self._backlog = Backlog(self._handle_dropped)
+        site = digest(machine_id(), node.mesh, site)
+        self._state = BridgeState(node, route, site, self._losses, self._backlog)
         self._session: Session | None = None
         self._connected = asyncio.Event()
-        self._disconnected_at = 0.0
+        self._may_read = asyncio.Event()
         self._has_warned_of_delay = False
-        self._met_as_spare: BoundedTable[str, None] = BoundedTable(MAX_MEMBERS)
 
     @property
     def dropped(self) -> int:
@@ -81,45 +77,43 @@ class Bridge:
 
     @property
     def is_synchronized(self) -> bool:
-        """Whether this bridge is active and connected, and the broker's retained messages are up to date."""
+        """Whether this bridge is connected, and the broker's retained messages are up to date."""
         return self._session is not None and self._session.is_synchronized
 
     async def run(self) -> None:
-        """Forward messages whenever this is the active bridge, until cancelled.
+        """Forward messages until cancelled.
 
         Raises:
             PermissionDenied: the node may not subscribe to an outward pattern.
-            OptionError: the broker is a member of this mesh.
+            OptionError: the broker is a member of this mesh, or an older bridge serves the same route.
         """
         try:
             # This returns once the node has discovered its peers.
             await self._route.kept_values(self._node, self._route.outward[:1])
-            while True:
-                await self._stand_by()
-                await self._work()
+            for _ in range(round(_HANDOVER_TIME / _POLL_INTERVAL)):
+                if self._older_bridge() is None:
+                    break
+                await asyncio.sleep(_POLL_INTERVAL)
+            self._check_route()
+            await self._work()
         finally:
+            self._losses.add("it stopped with a backlog", count=len(self._backlog))
             self._losses.report()
 
-    def _active_peer(self) -> Peer | None:
-        return self._route.active_peer(self._node.uuid, self._node.peers())
+    def _older_bridge(self) -> Peer | None:
+        return self._route.older_bridge(self._node.uuid, self._node.peers())
 
-    async def _stand_by(self) -> None:
-        if (peer := self._active_peer()) is None:
-            return
-        address = self._route.address
-        _log.warning(
-            "this bridge is a spare: another member, %r, serves the MQTT broker %s", peer.name, address
-        )
-        while self._active_peer() is not None:
-            for member in self._node.peers():
-                self._met_as_spare[member.uuid.hex] = None
-            await asyncio.sleep(_POLL_INTERVAL)
-        _log.warning("this bridge takes over the MQTT broker %s", address)
+    def _check_route(self) -> None:
+        """Refuse to run next to another bridge for the same route, because every message would arrive twice."""
+        if (peer := self._older_bridge()) is not None:
+            raise OptionError(
+                "broker",
+                f"another member, {peer.name!r} at {peer.endpoint}, already bridges these topics to "
+                f"{self._route.address}; run only one such bridge, and let a supervisor restart it",
+            )
 
     async def _work(self) -> None:
-        """Forward messages until another member takes over."""
-        state = BridgeState(self._node, self._route, self._site, self._losses, self._met_as_spare)
-        self._disconnected_at = time.monotonic()
+        state = self._state
         async with AsyncExitStack() as stack:
             forwarders = []
             for pattern in self._route.outward:
@@ -139,18 +133,19 @@ class Bridge:
             await run_until_one_ends(
                 self._stay_connected(state),
                 self._watch_members(state),
+                self._send_backlog(state),
                 state.successors.run(partial(self._handle_kept, state), state.mark_stale),
                 state.stored.run(partial(self._is_outward, state), state.mark_stale),
                 *(forwarder() for forwarder in forwarders),
             )
-        # A spare would offer these values long after the broker's clients have changed them.
-        await state.forget_imported(set(state.imported))
 
     async def _watch_members(self, state: BridgeState) -> None:
-        while self._active_peer() is None:
+        while True:
+            self._check_route()  # Two bridges meet late if the network was split when the second one started.
             state.update_members()
             if self._session is not None:  # Its node may have entered since the bridge connected.
                 self._session.check_broker()
+            self._backlog.expire()
             self._losses.report_if_due()
             await asyncio.sleep(_POLL_INTERVAL)
 
@@ -164,8 +159,6 @@ class Bridge:
                 _log.warning("connected to the MQTT broker %s", address)
                 self._losses.report()
             last_reason = ""
-            if state.spare_lost_at > self._disconnected_at - _MAX_SILENCE:
-                state.may_have_been_replaced = True
             self._session = session
             self._connected.set()
 
@@ -181,17 +174,15 @@ class Bridge:
                     _log.warning("no connection to the MQTT broker %s: %s; trying again", address, reason)
                 last_reason = reason
             finally:
-                if self._session is not None:
-                    self._session = None
-                    self._disconnected_at = time.monotonic()
-                    self._connected.clear()
+                self._session = None
+                self._connected.clear()
+                self._may_read.set()
             await asyncio.sleep(_RETRY_DELAY)
 
     # -- from the mesh
 
     async def _forward(self, state: BridgeState, subscription: Inbox[Any]) -> None:
         counted = 0
-        unsent: list[TopicMessage[Any]] = []
 
         def count_overflow() -> None:
             nonlocal counted
@@ -203,13 +194,15 @@ class Bridge:
             async for message in subscription:
                 count_overflow()
                 if self._is_first_copy(subscription, message):
-                    unsent = [message]
                     with contained("a message for the MQTT broker"):
-                        await self._forward_one(state, message)
-                    unsent = []
+                        self._accept(state, message)
+                # Publishers with `wait=True` wait for a slow broker, but not for one that is unreachable.
+                while self._session is not None and self._backlog.is_long:
+                    self._may_read.clear()
+                    await self._may_read.wait()
         finally:
             count_overflow()
-            unsent += filter(partial(self._is_first_copy, subscription), subscription.take_all())
+            unsent = filter(partial(self._is_first_copy, subscription), subscription.take_all())
             backlog = sum(not message.kept and self._is_outward(state, message) for message in unsent)
             self._losses.add("it stopped with a backlog", count=backlog)
 
@@ -227,33 +220,51 @@ class Bridge:
         pattern = self._route.outward_pattern(message.topic)
         return pattern is not None and pattern.text == subscription.pattern
 
-    async def _forward_one(self, state: BridgeState, message: TopicMessage[Any]) -> None:
+    def _accept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
         if message.kept:
             self._handle_kept(state, message)
-            return
-        if not self._is_outward(state, message):
-            return
-        if is_last_words(message):  # They are retained only if a keeper has them.
-            state.stored.expect([message.topic])
+        elif self._is_outward(state, message):
+            self._backlog.add(message)
+
+    async def _send_backlog(self, state: BridgeState) -> None:
+        backlog = self._backlog
+        while True:
+            first = backlog.first
+            if first is None:
+                self._may_read.set()
+                await backlog.filled.wait()
+                continue
+            may_conflict = first.message.keep and self._route.is_inward(first.message.topic)
+            session = await self._writable_session(after_start=may_conflict)
+            backlog.expire()
+            if backlog.first is first:  # It may have been dropped, or unacknowledged ones may have returned.
+                with contained("a message for the MQTT broker"):
+                    self._send_first(state, session, first.message)
+
+    def _send_first(self, state: BridgeState, session: Session, message: TopicMessage[Any]) -> None:
         deletion = state.held_deletions.pop(message.topic, None)
         if deletion is not None:  # It must not be overtaken.
-            self._send(await self._writable_session(), deletion, retain=False)
-
-        may_conflict = message.keep and self._route.is_inward(message.topic)
-        session = await self._writable_session(after_start=may_conflict)
-        is_kept = message.keep and self._keep(state, message)
+            session.send(deletion, retain=False)
+            return
+        waiting = self._backlog.pop()
+        is_kept = self._record(state, message)
         imported = state.imported.get(message.topic)
         if is_kept and imported is not None and imported.has_overtaken(message):
             # Sending it would make the two sides swap their values.
             self._losses.add("a retained message of the broker has replaced it", message.topic)
-        elif session is None or not session.hold_deletion(message):
-            self._send(session, message, retain=is_kept)
+        elif not session.hold_deletion(message):
+            session.send(message, retain=is_kept, source=waiting)
 
-    def _send(self, session: Session | None, message: TopicMessage[Any], *, retain: bool) -> None:
-        if session is not None:
-            session.send(message, retain=retain)
-        elif not retain:  # A kept value is not lost: the next connection sends it.
-            self._losses.add("there was no connection", message.topic)
+    def _handle_dropped(self, message: TopicMessage[Any], reason: str) -> None:
+        self._losses.add(reason, message.topic)
+        if self._record(self._state, message):  # The broker still gets the topic's current value.
+            self._state.mark_stale([message.topic])
+
+    def _record(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
+        """Note how a message changes its topic's value; return whether the broker should retain it now."""
+        if is_last_words(message):  # They are retained only if a keeper has them.
+            state.stored.expect([message.topic])
+        return message.keep and self._keep(state, message)
 
     def _handle_kept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
         """Record a value that was kept earlier. It replaces no client's message that was imported later."""
@@ -266,15 +277,13 @@ class Bridge:
             self._keep(state, message)
             state.mark_stale([message.topic])
 
-    async def _writable_session(self, *, after_start: bool = False) -> Session | None:
+    async def _writable_session(self, *, after_start: bool) -> Session:
         """Wait for room in a connection. With `after_start`, also until the broker has sent what it retains."""
         while True:
-            remaining = self._disconnected_at + _HOLD_TIME - time.monotonic()
-            if self._session is None and remaining > 0:
-                await wait_event(self._connected, remaining)
+            await self._connected.wait()
             session = self._session
             if session is None:
-                return None
+                continue
             if after_start:
                 await session.wait_started()
             is_writable = await session.client.wait_writable()

@@ -6,9 +6,11 @@ import asyncio
 import socket
 import ssl
 import threading
+import time
+import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from paho.mqtt import client as paho
 from paho.mqtt.enums import CallbackAPIVersion
@@ -17,14 +19,22 @@ from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from covey import timers
+from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 
 from ..protocol.filters import contains_wildcard
 from ..protocol.packets import varint
 from ..protocol.requests import NODE_PROPERTY
 from .address import BrokerAddress
+from .backlog import MAX_WAIT
 
+if TYPE_CHECKING:
+    from .backlog import Waiting
+
+_log = get_logger(__name__)
 _KEEP_ALIVE = 30
+_STALL_TIME = 2.0
+"""Seconds without the answer to the oldest request after which the client checks whether the broker has dropped it."""
 _CONNECT_TIMEOUT = 30.0
 """Seconds to wait for CONNACK."""
 _CLOSE_TIMEOUT = 0.5
@@ -36,6 +46,7 @@ _MAX_BUFFERED = 16 << 20
 _MESSAGE_OVERHEAD = 2000
 """Memory overhead of paho's objects per message, in bytes."""
 _MAX_PACKET = (1 << 28) - 1
+_MAX_SUBSCRIPTION_ID = (1 << 28) - 1
 _UNUSED_FILTER = "covey/none"
 """Unsubscribing from it makes a round trip that changes nothing."""
 
@@ -48,6 +59,8 @@ class Outgoing(NamedTuple):
     retain: bool
     properties: bytes
     """Encoded, without their length."""
+    source: Waiting | None = None
+    """What to queue again if the connection ends before the acknowledgement."""
 
     @property
     def size(self) -> int:
@@ -56,6 +69,14 @@ class Outgoing(NamedTuple):
         # The length of the topic and the packet identifier take two bytes each.
         length = 2 + len(self.topic.encode()) + 2 + properties + len(self.payload)
         return 1 + len(varint(length)) + length
+
+
+class _Request(NamedTuple):
+    """A SUBSCRIBE or UNSUBSCRIBE that the broker has not answered."""
+
+    reply: asyncio.Future[str]
+    repeat: Callable[[], int | None] | None
+    """For a SUBSCRIBE, sends it again and returns the packet identifier."""
 
 
 class _EncodedProperties(Properties):
@@ -80,13 +101,25 @@ class _Paho(paho.Client):
     """Reports when its network thread exits; after an invalid packet, paho exits without any callback."""
 
     on_end: Callable[[str], None]
+    got_invalid_packet = False
 
     def loop_forever(self, *args: Any, **options: Any) -> Any:
         try:
             super().loop_forever(*args, **options)
             self.on_end("the connection ended")
         except Exception as error:
+            self.got_invalid_packet = True
             self.on_end(f"it sent an invalid packet ({error!r})")
+
+    def forget(self, identifier: int) -> None:
+        """Free a packet identifier that gets no PUBACK. paho would refuse the next message that has it."""
+        with self._out_message_mutex:
+            self._out_messages.pop(identifier, None)
+
+
+def subscription_id(topic_filter: str) -> int:
+    """Return the Subscription Identifier of a filter, which is the same on every connection."""
+    return zlib.crc32(topic_filter.encode()) % _MAX_SUBSCRIPTION_ID + 1
 
 
 def close_paho(client: paho.Client) -> None:
@@ -105,14 +138,19 @@ class BrokerClient:
         address: the broker's address.
         client_id: the MQTT client identifier.
         tls: settings for an encrypted address; None for the system's certificate authorities.
-        on_message: awaited for each message, in order. Reading from the broker pauses while too many are queued.
+        on_message: awaited for each message, in order, before it is acknowledged. Reading from the broker pauses
+            while too many are queued.
         on_puback: awaited with each acknowledged message, and the reason if the broker has rejected it.
+        clean_start: whether to discard the session that the broker may have.
 
     Attributes:
         can_retain: whether the broker supports retained messages.
         max_packet: the largest packet that it accepts, in bytes.
         node: the uuid of its node in hex, if it is a covey broker; otherwise empty.
         in_flight: messages that it has not acknowledged, oldest first, by packet identifier.
+        is_resumed: whether it has kept the session of an earlier connection.
+        heard_at: the monotonic time of its last packet; None before CONNACK.
+        dropped_at: the monotonic time at which it first turned out to have dropped packets; None if it has not.
     """
 
     def __init__(
@@ -122,11 +160,17 @@ class BrokerClient:
         tls: ssl.SSLContext | None,
         on_message: Callable[[paho.MQTTMessage], Awaitable[None]],
         on_puback: Callable[[Outgoing, str], Awaitable[None]],
+        *,
+        clean_start: bool,
     ) -> None:
         self.can_retain = True
         self.node = ""
         self.max_packet = _MAX_PACKET
         self.in_flight: dict[int, Outgoing] = {}
+        self.is_resumed = False
+        self.heard_at: float | None = None
+        self.dropped_at: float | None = None
+        self._clean_start = clean_start
         self._address = address
         self._client_id = client_id
         self._tls = tls
@@ -135,12 +179,13 @@ class BrokerClient:
         self._qos = 1
         self._window = _MAX_IN_FLIGHT
         self._has_wildcards = True
+        self._has_subscription_ids = True
         self._bytes_in_flight = 0
         self._loop = asyncio.get_running_loop()
         self._paho: _Paho
         self._connected = asyncio.Event()
         self._acknowledged = asyncio.Event()
-        self._replies: dict[int, asyncio.Future[Any]] = {}
+        self._requests: dict[int, _Request] = {}
         self._server_keep_alive = _KEEP_ALIVE
         self._is_closed = False
         self._has_ended = threading.Event()
@@ -149,6 +194,11 @@ class BrokerClient:
         self._inbox_bytes = 0
         self._inbox_changed = threading.Condition()
         self._inbox_filled = asyncio.Event()
+
+    @property
+    def got_invalid_packet(self) -> bool:
+        """Whether the connection has ended because paho could not read a packet."""
+        return self.heard_at is not None and self._paho.got_invalid_packet
 
     async def run(self) -> None:
         """Connect, and handle what the broker sends.
@@ -188,12 +238,69 @@ class BrokerClient:
             raise ConnectionError("it does not answer") from None
 
     async def keep_alive(self) -> None:
-        """Send packets as often as the broker demands, since paho ignores the Server Keep Alive."""
+        """Make regular round trips, since paho ignores the Server Keep Alive, and does not report its own pings."""
         await self.wait_connected()
         while True:
-            await asyncio.sleep(self._server_keep_alive / 2)
-            if self._server_keep_alive < _KEEP_ALIVE:
-                self._paho.unsubscribe(_UNUSED_FILTER)
+            await asyncio.sleep(min(self._server_keep_alive, _KEEP_ALIVE) / 2)
+            self.unsubscribe()
+
+    async def recover_answers(self) -> None:
+        """End the waits for answers that the broker has dropped, as mosquitto does while its queue is full.
+
+        The answer to a later round trip proves that the broker has read the earlier packets.
+
+        Raises:
+            ConnectionError: it does not answer that either.
+        """
+        await self.wait_connected()
+        while True:
+            messages = dict(self.in_flight)
+            requests = dict(self._requests)
+            await asyncio.sleep(_STALL_TIME)
+            if not (
+                _is_first_pending(messages, self.in_flight) or _is_first_pending(requests, self._requests)
+            ):
+                continue
+            messages = dict(self.in_flight)
+            requests = dict(self._requests)
+            await self._probe()
+            await self._release(messages, requests)
+
+    async def _probe(self) -> None:
+        """Repeat a round trip until one is answered."""
+        reply: asyncio.Future[str] = self._loop.create_future()
+        deadline = time.monotonic() + MAX_WAIT
+        while not reply.done():
+            if time.monotonic() > deadline:
+                raise ConnectionError("it does not answer")
+            self._expect(self._paho.unsubscribe(_UNUSED_FILTER)[1], _Request(reply, None))
+            await asyncio.wait([reply], timeout=_STALL_TIME)
+
+    async def _release(self, messages: dict[int, Outgoing], requests: dict[int, _Request]) -> None:
+        """Stop waiting for those of these packets that are still unanswered, although the broker has read them."""
+        for identifier, message in messages.items():
+            if self.in_flight.get(identifier) is message:
+                self._note_drop()
+                self._paho.forget(identifier)
+                await self._finish(identifier, "")
+        for request in requests.values():
+            if request.reply.done():
+                continue
+            self._note_drop()
+            if request.repeat is None:
+                request.reply.set_result("")
+            else:  # The filter may have been refused, and its retained messages were probably dropped too.
+                self._expect(request.repeat(), request)
+        self._requests = {number: one for number, one in self._requests.items() if not one.reply.done()}
+
+    def _note_drop(self) -> None:
+        if self.dropped_at is None:
+            self.dropped_at = time.monotonic()
+            _log.warning(
+                "the MQTT broker %s has dropped packets for this bridge, so messages of its clients may be lost; "
+                "with mosquitto, raise max_queued_messages",
+                self._address,
+            )
 
     def subscribe(self, name: str, *, no_local: bool) -> Awaitable[str]:
         """Send SUBSCRIBE now. The result is the reason for a refusal, or empty."""
@@ -202,13 +309,19 @@ class BrokerClient:
             refused.set_result("Wildcard Subscriptions not supported")
             return refused
         options = SubscribeOptions(qos=self._qos, noLocal=no_local, retainAsPublished=True)
-        _, identifier = self._paho.subscribe(name, options=options)
-        return self._reply_to(identifier)
+        properties: Any = Properties(PacketTypes.SUBSCRIBE)  # type: ignore[no-untyped-call]
+        if self._has_subscription_ids:
+            properties.SubscriptionIdentifier = subscription_id(name)
+
+        def send() -> int | None:
+            return self._paho.subscribe(name, options=options, properties=properties)[1]
+
+        return self._expect(send(), _Request(self._loop.create_future(), send))
 
     def unsubscribe(self, name: str = _UNUSED_FILTER) -> Awaitable[str]:
         """Send UNSUBSCRIBE now. Once it completes, all earlier packets from the broker have been handled."""
         _, identifier = self._paho.unsubscribe(name)
-        return self._reply_to(identifier)
+        return self._expect(identifier, _Request(self._loop.create_future(), None))
 
     async def wait_writable(self) -> bool:
         """Wait until one message may be published; return False if the connection has ended."""
@@ -227,11 +340,10 @@ class BrokerClient:
         self.in_flight[sent.mid] = message
         self._bytes_in_flight += len(message.payload)
 
-    def _reply_to(self, identifier: int | None) -> asyncio.Future[str]:
-        reply = self._loop.create_future()
+    def _expect(self, identifier: int | None, request: _Request) -> asyncio.Future[str]:
         if identifier is not None:  # Otherwise the connection has ended, and `run` is about to raise.
-            self._replies[identifier] = reply
-        return reply
+            self._requests[identifier] = request
+        return request.reply
 
     # -- in the event loop
 
@@ -247,10 +359,13 @@ class BrokerClient:
             result = handler(*arguments)
             if result is not None:
                 await result
+            self.heard_at = time.monotonic()
 
-    def _handle_connack(self, reason: Any, limits: Any) -> None:
+    def _handle_connack(self, flags: paho.ConnectFlags, reason: Any, limits: Any) -> None:
         if reason.is_failure:
             raise ConnectionError(f"it refuses this client: {reason}")
+        self.is_resumed = flags.session_present
+        self._has_subscription_ids = bool(getattr(limits, "SubscriptionIdentifierAvailable", True))
         self.can_retain = bool(getattr(limits, "RetainAvailable", True))
         self.max_packet = min(_MAX_PACKET, getattr(limits, "MaximumPacketSize", _MAX_PACKET))
         self._qos = min(1, getattr(limits, "MaximumQoS", 1))
@@ -260,17 +375,24 @@ class BrokerClient:
         self.node = dict(getattr(limits, "UserProperty", ())).get(NODE_PROPERTY, "")
         self._connected.set()
 
+    async def _handle_message(self, message: paho.MQTTMessage) -> None:
+        await self._on_message(message)
+        self._paho.ack(message.mid, message.qos)
+
     def _handle_reply(self, identifier: int, reasons: list[Any]) -> None:
-        reply = self._replies.pop(identifier, None)
-        if reply is not None and not reply.done():
-            reply.set_result(next((str(reason) for reason in reasons if reason.is_failure), ""))
+        request = self._requests.pop(identifier, None)
+        if request is not None and not request.reply.done():
+            request.reply.set_result(next((str(reason) for reason in reasons if reason.is_failure), ""))
 
     async def _handle_puback(self, identifier: int, reason: Any) -> None:
+        await self._finish(identifier, str(reason) if reason.is_failure else "")
+
+    async def _finish(self, identifier: int, rejection: str) -> None:
         message = self.in_flight.pop(identifier, None)
         if message is not None:
             self._bytes_in_flight -= len(message.payload)
             self._acknowledged.set()
-            await self._on_puback(message, str(reason) if reason.is_failure else "")
+            await self._on_puback(message, rejection)
 
     def _handle_end(self, reason: str) -> None:
         raise ConnectionError(reason)
@@ -282,6 +404,7 @@ class BrokerClient:
             CallbackAPIVersion.VERSION2, self._client_id, protocol=paho.MQTTv5, reconnect_on_failure=False
         )
         self._paho = client
+        client.manual_ack_set(on=True)
         client.max_inflight_messages = 0  # `wait_writable` enforces the broker's limit instead.
         if self._address.is_encrypted:
             context = self._tls or ssl.create_default_context()
@@ -290,7 +413,7 @@ class BrokerClient:
         if self._address.user is not None:
             client.username_pw_set(self._address.user, self._address.password)
         post = self._post
-        client.on_connect = lambda _c, _u, _flags, reason, limits: post(self._handle_connack, reason, limits)
+        client.on_connect = lambda _c, _u, *connack: post(self._handle_connack, *connack)
         client.on_subscribe = lambda _c, _u, mid, reasons, _p: post(self._handle_reply, mid, reasons)
         client.on_unsubscribe = lambda _c, _u, mid, reasons, _p: post(self._handle_reply, mid, reasons)
         client.on_publish = lambda _c, _u, mid, reason, _p: post(self._handle_puback, mid, reason)
@@ -300,7 +423,11 @@ class BrokerClient:
         properties: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
         properties.ReceiveMaximum = _RECEIVE_MAXIMUM
         properties.UserProperty = (NODE_PROPERTY, "")
-        client.connect(self._address.host, self._address.port, _KEEP_ALIVE, properties=properties)
+        properties.SessionExpiryInterval = round(MAX_WAIT)
+        address = self._address
+        client.connect(
+            address.host, address.port, _KEEP_ALIVE, clean_start=self._clean_start, properties=properties
+        )
         client.loop_start()
         if self._is_closed:  # `run` has ended while this thread was connecting.
             client.disconnect()
@@ -330,7 +457,7 @@ class BrokerClient:
             # Blocking paho's thread stops it from reading, so that TCP slows the broker down.
             self._inbox_changed.wait_for(lambda: self._inbox_bytes < _MAX_BUFFERED or self._is_closed)
             self._inbox_bytes += len(message.payload) + _MESSAGE_OVERHEAD
-            self._post(self._on_message, message)
+            self._post(self._handle_message, message)
 
     def _post(self, handler: Callable[..., Awaitable[None] | None], *arguments: Any) -> None:
         with self._inbox_changed:
@@ -338,3 +465,9 @@ class BrokerClient:
                 self._inbox.append((handler, arguments))
                 if len(self._inbox) == 1:  # The event loop takes the whole inbox, so one wakeup is enough.
                     self._loop.call_soon_threadsafe(self._inbox_filled.set)
+
+
+def _is_first_pending(earlier: dict[int, Any], pending: dict[int, Any]) -> bool:
+    """Return whether the oldest of the packets that were unanswered earlier still is."""
+    identifier = next(iter(earlier), 0)
+    return identifier in pending and pending[identifier] is earlier[identifier]

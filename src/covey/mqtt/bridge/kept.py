@@ -53,13 +53,13 @@ class KeptValues:
         """Replace the stored value of a topic if there is room, and return whether it has changed."""
         previous = self._stored.pop(topic, None)
         if previous is not None:
-            self._bytes -= _size(previous)
+            self._bytes -= memory_of(previous)
         is_refused = value is not None and sent_of(value) <= self._stored_after.get(hash(topic), -1)
-        if value is None or is_refused or self._bytes + _size(value) > MAX_BYTES:
+        if value is None or is_refused or self._bytes + memory_of(value) > MAX_BYTES:
             return previous is not None
         self._remove_replaced(value)
         self._stored[topic] = value
-        self._bytes += _size(value)
+        self._bytes += memory_of(value)
         return previous is None or not is_same(previous, value)
 
     def refuse_stored(self, topic: str, until: int) -> None:
@@ -83,12 +83,12 @@ class KeptValues:
         if message.published <= outdated_until:
             return True
         self._remove(topic, node)
-        if self._bytes + _size(message) > MAX_BYTES:
+        if self._bytes + memory_of(message) > MAX_BYTES:
             return False
         self._remove_replaced(message)
         self._by_topic.setdefault(topic, {})[node] = message
         self._by_node.setdefault(node, set()).add(topic)
-        self._bytes += _size(message)
+        self._bytes += memory_of(message)
         return True
 
     def forget(self, topic: str, node: UUID, until: int) -> None:
@@ -119,12 +119,13 @@ class KeptValues:
         values = self._by_topic.get(topic, {})
         message = values.pop(node, None)
         if message is not None:
-            self._bytes -= _size(message)
+            self._bytes -= memory_of(message)
             self._by_node.get(node, set()).discard(topic)
             if not values:
                 del self._by_topic[topic]
 
 
-def _size(message: TopicMessage[Any]) -> int:
+def memory_of(message: TopicMessage[Any]) -> int:
+    """Return the bytes that holding a message takes."""
     properties = sum(len(name) + len(value) + 2 for name, value in message.properties.items())
     return len(message.data) + len(message.topic) + properties + _ENTRY_OVERHEAD

@@ -11,7 +11,8 @@ import asyncio
 import math
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from covey.bounded import BoundedTable
@@ -36,7 +37,8 @@ from ..protocol.packets import (
     read_text,
 )
 from ..protocol.properties import decode_properties, from_mesh, to_mesh
-from .client import BrokerClient, Outgoing
+from .backlog import MAX_WAIT
+from .client import BrokerClient, Outgoing, subscription_id
 from .imported import Imported
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks
@@ -52,6 +54,7 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
 
+    from .backlog import Backlog, Waiting
     from .losses import LossLog
     from .route import BridgeRoute
 
@@ -60,47 +63,44 @@ _QUIET_TIME = 0.2
 """Seconds of quiet after which all retained messages are assumed to have arrived. MQTT has no end marker."""
 _MAX_SETTLE_TIME = 30.0
 """The most seconds to wait for that quiet, which a steady stream of retained messages would never allow."""
-_ROUND_TRIP_TIMEOUT = 3.0
-"""Seconds without any arrival after which the bridge stops waiting for the broker's answer, so that a slow broker does
-not stall it."""
 _TOPICS_PER_LOOKUP = 200
 """The topics that are refreshed in one step, which bounds the values in memory."""
-MAX_MEMBERS = 10_000
+_MAX_MEMBERS = 10_000
 """The members that are remembered. It only bounds the memory."""
 _MAX_DISCONNECTS = 3
-"""A value is skipped once this many connections have ended with it as the first unacknowledged message. A broker may
+"""A message is skipped once this many connections have ended with it as the first unacknowledged one. A broker may
 disconnect instead of refusing a message, but one or two breaks may be the network's."""
-_TAKEOVER_TIME = 30.0
-"""Seconds within which a spare that is cut off from the mesh has usually changed the broker's retained messages."""
-_STEP_DOWN_TIME = 3.0
-"""Seconds within which a spare that has returned to the mesh stops writing to the broker."""
+_MAX_SILENCE = MAX_WAIT + 15.0
+"""Seconds since the broker's last packet after which its session is discarded. An idle connection has a round trip
+every 15 s. The broker's own expiry begins only when it notices the outage, and may pause while it is down."""
+_MAX_PACKET_ID = 0xFFFF
 _MAX_EXPIRY = 0xFFFFFFFF
 _FOREIGN = Mark("", "", "", "", "")
 """The mark of a retained message from one of the broker's own clients."""
 
 
 class BridgeState:
-    """The state of an active bridge that persists across connections.
+    """The state of a bridge that persists across connections.
 
     Attributes:
         imported: by topic, the broker's retained messages that this node keeps in the mesh.
         held_deletions: by topic, deletions that are not sent, unless the retained message turns out to stay.
         stale: topics whose retained message may differ from the kept value.
         members: hex uuids of the current and recent members of the mesh.
-        inherited: the topic and the publisher's hex uuid of each value that the mesh had when this bridge took over.
-        met_as_spare: hex uuids of the members that this bridge saw while it was a spare.
+        inherited: the topic and the publisher's hex uuid of each value that the mesh had when this bridge started.
         suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
-        spare_lost_at: the monotonic time at which a spare bridge last left the mesh.
-        may_have_been_replaced: whether a spare may have been active since the last complete import.
+        heard_at: the monotonic time of the broker's last packet on an earlier connection; None before the first.
+        dropped_at: the monotonic time since which the broker may hold messages that it has failed to send.
+        last_packet_id: the packet identifier of the last message with QoS 1 from the broker.
+        lookups: the filters of unfinished lookups, whose subscriptions would stay in the broker's session.
     """
 
-    def __init__(
-        self, node: Node, route: BridgeRoute, site: str, losses: LossLog, met_as_spare: Container[str]
-    ) -> None:
+    def __init__(self, node: Node, route: BridgeRoute, site: str, losses: LossLog, backlog: Backlog) -> None:
         self.node = node
         self.route = route
         self.site = site
         self.losses = losses
+        self.backlog = backlog
         self.kept = KeptValues()
         self.successors = Successors(node, route)
         self.stored = StoredValues(node, route, self.kept)
@@ -109,14 +109,13 @@ class BridgeState:
         self.held_deletions: dict[str, TopicMessage[Any]] = {}
         self.stale: set[str] = set()
         self.has_stale = asyncio.Event()
-        self.members: BoundedTable[str, None] = BoundedTable(MAX_MEMBERS)
+        self.members: BoundedTable[str, None] = BoundedTable(_MAX_MEMBERS)
         self.inherited: set[tuple[str, str]] = set()
-        self.met_as_spare = met_as_spare
         self.suspects: Counter[int] = Counter()
-        self._spares: set[UUID] = set()
-        self._check_all_at = math.inf
-        self.spare_lost_at = -math.inf
-        self.may_have_been_replaced = False
+        self.heard_at: float | None = None
+        self.dropped_at = math.inf
+        self.last_packet_id = 0
+        self.lookups: set[str] = set()
 
     def mark_stale(self, topics: Iterable[str]) -> None:
         """Schedule a check of the retained messages on some topics."""
@@ -129,7 +128,6 @@ class BridgeState:
         peers = self.node.peers()
         present = {self.node.uuid, *(peer.uuid for peer in peers)}
         self.successors.update(peers)
-        self._update_spares({peer.uuid for peer in peers if self.route.is_served_by(peer)})
         for uuid in present:
             self.members[uuid.hex] = None
         for node, topics in self.kept.remove_absent(present).items():
@@ -138,26 +136,6 @@ class BridgeState:
         if entered := present - self._present:
             self.stored.expect(self.kept.stored_topics(entered))  # Their last words were false.
         self._present = present
-
-    def _update_spares(self, spares: set[UUID]) -> None:
-        now = time.monotonic()
-        has_returned = any(uuid.hex in self.members for uuid in spares - self._spares)
-        # A spare that is cut off may send the last words of nodes that are running.
-        if self._spares - spares:
-            self.spare_lost_at = now
-            self._check_all_at = now + _TAKEOVER_TIME
-        elif spares - self._spares and self.spare_lost_at > -math.inf:
-            self._check_all_at = now + _STEP_DOWN_TIME
-        elif now >= self._check_all_at:
-            self._check_all_at = math.inf
-            self.mark_stale(self.kept)
-        if has_returned and self.imported:
-            _log.warning(
-                "this bridge was cut off from its spare. If the spare took over, subscribers may briefly get "
-                "outdated retained messages of the MQTT broker %s again",
-                self.route.address,
-            )
-        self._spares = spares
 
     def is_own(self, mark: Mark) -> bool:
         """Whether a known bridge of this mesh made a mark."""
@@ -169,10 +147,6 @@ class BridgeState:
         That bridge does not become a member: if this one is cut off, it must not change the other's newer messages.
         """
         return mark.mesh == self.node.mesh and (topic, mark.node) in self.inherited
-
-    def is_left_behind(self, mark: Mark) -> bool:
-        """Whether another bridge has forwarded the value of a member that this one met before it took over."""
-        return mark.mesh == self.node.mesh and mark.node in self.met_as_spare and not mark.is_relayed
 
     async def forget_imported(self, topics: Iterable[str]) -> None:
         """Remove the broker's retained messages on these topics from the mesh."""
@@ -200,7 +174,9 @@ class Session:
         self._state = state
         self._route = state.route
         self._on_ready = on_ready
-        self.client = make_client(self._handle_message, self._handle_puback)
+        is_stale = state.heard_at is not None and time.monotonic() - state.heard_at > _MAX_SILENCE
+        self.client = make_client(self._handle_message, self._handle_puback, clean_start=is_stale)
+        self._inward_ids = set(map(subscription_id, self._route.inward))
         self._retained: dict[str, Mark] = {}
         """The mark of the retained message on each outward topic, as seen on this connection."""
         self._confirmed: set[str] = set()
@@ -209,8 +185,9 @@ class Session:
         """Relayed topics that were cleared at their originating broker."""
         self._arrivals = 0
         """Counts retained messages on new topics."""
-        self._is_importing = False
-        """False during the first lookup, whose messages must not enter the mesh."""
+        self._has_subscribed = False
+        self._has_caught_up = False
+        """Whether the messages that have waited in the broker's session have arrived."""
         self._has_started = asyncio.Event()
         """Set when the retained messages from before this connection have arrived, or it has ended."""
         self._is_syncing = True
@@ -224,7 +201,7 @@ class Session:
     def is_synchronized(self) -> bool:
         """Whether the broker has acknowledged all pending changes to retained messages."""
         has_changes = self._state.stale or self._state.successors.pending or self._state.stored.has_pending
-        is_sending = self._is_syncing or self.client.in_flight
+        is_sending = self._is_syncing or self.client.in_flight or self._state.backlog
         return not (has_changes or is_sending)
 
     async def run(self) -> None:
@@ -233,11 +210,20 @@ class Session:
         Raises:
             OSError: the connection failed or ended.
         """
+        client = self.client
         try:
-            await run_until_one_ends(self.client.run(), self.client.keep_alive(), self._synchronize())
+            await run_until_one_ends(
+                client.run(), client.keep_alive(), client.recover_answers(), self._synchronize()
+            )
         finally:
             self._has_started.set()
-            self._count_unacknowledged()
+            self._record_end()
+            self._requeue_unacknowledged()
+
+    @property
+    def _is_importing(self) -> bool:
+        """Whether the broker has the inward subscriptions. Until then, messages belong to the first lookup."""
+        return self._has_subscribed or self.client.is_resumed
 
     @property
     def _is_starting(self) -> bool:
@@ -259,14 +245,36 @@ class Session:
                 f"{self._route.address} is a member of this mesh, so its clients share the topics without a bridge",
             )
 
-    def _count_unacknowledged(self) -> None:
+    def _record_end(self) -> None:
+        state = self._state
+        client = self.client
+        if client.heard_at is None:
+            return
+        state.heard_at = client.heard_at
+        if client.got_invalid_packet and not client.in_flight:
+            state.heard_at = -math.inf  # A resumed session would bring that packet again.
+        if self._has_caught_up:
+            state.dropped_at = math.inf
+        if client.dropped_at is not None:
+            state.dropped_at = min(state.dropped_at, client.dropped_at)
+
+    def _requeue_unacknowledged(self) -> None:
+        state = self._state
         messages = list(self.client.in_flight.values())
+        if not messages:
+            return
+        sources = [message.source for message in messages if message.source is not None]
         # If the broker disconnected because of a message, it is the oldest one without an acknowledgement.
-        if messages and messages[0].retain:
-            self._state.suspects[_suspect_key(messages[0])] += 1
-        for message in messages:
-            if not message.retain:  # The next connection brings retained messages up to date.
-                self._state.losses.add("the connection ended before the acknowledgement", message.topic)
+        suspect = messages[0]
+        if suspect.retain:
+            state.suspects[_suspect_key(suspect)] += 1
+        elif suspect.source is not None:
+            sources[0] = suspect.source._replace(disconnects=suspect.source.disconnects + 1)
+            # mosquitto refuses a large message with a PUBACK that paho cannot read.
+            if sources[0].disconnects >= _MAX_DISCONNECTS or self.client.got_invalid_packet:
+                del sources[0]
+                state.losses.add("the broker ends the connection when it gets this value", suspect.topic)
+        state.backlog.put_back(sources)
 
     # -- retained messages
 
@@ -276,12 +284,14 @@ class Session:
         self.check_broker()
         if not self.client.can_retain:
             _log.warning("the MQTT broker %s does not support retained messages", self._route.address)
+        await self._catch_up()
         await self._look_up(self._route.unwatched_filters())
         await self._subscribe()
         await self._settle()
         self._has_started.set()
         state = self._state
-        await self._remove_vanished()
+        await state.forget_imported(state.imported.keys() - self._confirmed)  # They are no longer retained.
+        await state.backlog.emptied.wait()  # Its earlier values must not follow the current ones.
         state.stale.clear()
         topics = {*state.kept, *state.held_deletions, *self._retained}
         if self._was_refused:  # Brokers that refuse wildcards often allow single topics.
@@ -295,26 +305,23 @@ class Session:
             self._is_syncing = True
             await self._refresh_stale()
 
-    async def _remove_vanished(self) -> None:
-        """Remove the imported messages that the broker has not sent again, because it no longer retains them."""
+    async def _catch_up(self) -> None:
+        """Wait for the messages that the broker has queued during an outage, or report that it has none."""
         state = self._state
-        if state.may_have_been_replaced:
-            # Values that have waited for this connection are recorded meanwhile, so that no deletion ends them.
-            await self._round_trip(self.client.unsubscribe())
-        for topic in list(state.imported):
-            if topic in self._confirmed or topic not in state.imported:
-                continue
-            has_mesh_value = state.kept.newest(topic) is not None or state.stored.is_pending(topic)
-            if state.may_have_been_replaced and not has_mesh_value:
-                # Subscribers may have got the spare's deletion, and then this bridge's old message again.
-                await state.node.publish(topic, b"", keep=True, encoding="any", properties={DELETED: "1"})
-                self._finish_deletion(topic)
-            else:
-                await state.forget_imported([topic])
-        state.may_have_been_replaced = False
+        if self.client.is_resumed:
+            await asyncio.gather(self.client.unsubscribe(), *map(self.client.unsubscribe, state.lookups))
+        elif state.heard_at is not None and self._route.inward:
+            _log.warning(
+                "the bridge's session at the MQTT broker %s has ended, so what its clients have published during "
+                "the outage is lost, except for retained messages",
+                self._route.address,
+            )
+        state.lookups.clear()
+        self._has_caught_up = True
 
     async def _subscribe(self) -> None:
-        self._is_importing = True
+        self._has_subscribed = True
+        self._confirmed.clear()  # A queued message may have been cleared since.
         replies = [self.client.subscribe(name, no_local=True) for name in self._route.inward]
         self._on_ready(self)
         for name, reply in zip(self._route.inward, replies, strict=True):
@@ -340,7 +347,8 @@ class Session:
             for topic in unwatched:
                 self._retained.pop(topic, None)  # The lookup brings it back if the broker still retains it.
             await self._look_up(unwatched)
-        await self._round_trip(self.client.unsubscribe())
+        await self.client.unsubscribe()
+        await state.backlog.emptied.wait()
         for topic in topics:
             await self._reconcile(topic)
 
@@ -348,9 +356,9 @@ class Session:
         """Subscribe briefly, to see the retained messages of topics that do not enter the mesh."""
         if not filters or not self.client.can_retain:
             return
+        self._state.lookups.update(filters)
         replies = [self.client.subscribe(topic_filter, no_local=False) for topic_filter in filters]
-        reasons = await self._round_trip(asyncio.gather(*replies))
-        refusals = dict(zip(filters, reasons or (), strict=False))
+        refusals = dict(zip(filters, await asyncio.gather(*replies), strict=True))
         refused = [name for name, reason in refusals.items() if reason]
         if refused and not self._was_refused:
             self._was_refused = True
@@ -363,7 +371,8 @@ class Session:
         granted = [topic_filter for topic_filter in filters if not refusals.get(topic_filter)]
         if granted:
             await self._settle()
-            await self._round_trip(asyncio.gather(*map(self.client.unsubscribe, granted)))
+            await asyncio.gather(*map(self.client.unsubscribe, granted))
+        self._state.lookups.clear()
 
     async def _settle(self) -> None:
         """Wait until the retained messages of new subscriptions have arrived."""
@@ -372,16 +381,7 @@ class Session:
         while seen != self._arrivals and time.monotonic() < deadline:
             seen = self._arrivals
             await asyncio.sleep(_QUIET_TIME)
-            await self._round_trip(self.client.unsubscribe())
-
-    async def _round_trip(self, reply: Awaitable[Any]) -> Any:
-        """Wait for a reply from the broker; return None if it sends neither the reply nor retained messages in time."""
-        future = asyncio.ensure_future(reply)
-        seen = -1
-        while seen != self._arrivals and not future.done():
-            seen = self._arrivals
-            await asyncio.wait([future], timeout=_ROUND_TRIP_TIMEOUT)
-        return future.result() if future.done() else None
+            await self.client.unsubscribe()
 
     async def _reconcile(self, topic: str) -> None:
         """Send or clear the retained message of a topic, if it differs from the mesh and is ours to change."""
@@ -444,8 +444,8 @@ class Session:
         self._state.mark_stale([topic])
         return True
 
-    def send(self, message: TopicMessage[Any], *, retain: bool) -> None:
-        """Send a message from the mesh, directly after `client.wait_writable`."""
+    def send(self, message: TopicMessage[Any], *, retain: bool, source: Waiting | None = None) -> None:
+        """Send a message from the mesh, directly after `client.wait_writable`. `source` is its entry in the backlog."""
         state = self._state
         topic = message.topic
         mark = self._mark(message)
@@ -463,7 +463,7 @@ class Session:
         # A broker may disconnect a client that sends control characters.
         sender = "".join(character if character.isprintable() else "?" for character in message.sender.name)
         properties += mark.encode() + encode_property(USER, ("sender", sender))
-        outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties)
+        outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties, source)
         if outgoing.size > self.client.max_packet:
             self._drop(message, f"the broker accepts at most {self.client.max_packet} bytes", retain=retain)
             return
@@ -506,21 +506,43 @@ class Session:
         topic = ""
         try:
             topic = message.topic
+            if self._is_overdue(message):
+                state.losses.add("the broker has delayed it, perhaps for too long", topic)
+                return
+            if message.qos:
+                state.last_packet_id = message.mid
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
             has_returned = self._recognize_bridge(marks, is_retained=bool(message.retain))
             if message.retain and marks and not has_returned:
-                has_returned = self._recognize_value(topic, marks[-1])
+                has_returned = state.is_inherited(topic, marks[-1])
             if message.retain:
                 self._observe(topic, marks[-1] if marks else _FOREIGN, is_cleared=not message.payload)
             if has_returned:
                 if message.retain:
                     await state.forget_imported([topic])
-            elif self._is_importing and self._route.is_inward(topic):
+            elif self._is_inward(message):
                 await self._import(message)
         except PermissionDenied:
             state.losses.add("this node may not publish it", topic)
         except (CoveyError, PacketRefused, ValueError):
             state.losses.add("the mesh does not accept its topic, size or properties", topic)
+
+    def _is_overdue(self, message: MQTTMessage) -> bool:
+        """Whether the broker repeats a message that it has dropped long ago.
+
+        mosquitto sends those on the next connection, however late that is. It numbers its messages consecutively, so
+        the ones from the latest outage follow the last one that has arrived.
+        """
+        state = self._state
+        is_next = message.mid == state.last_packet_id % _MAX_PACKET_ID + 1
+        return message.dup and not is_next and time.monotonic() - state.dropped_at > _MAX_SILENCE
+
+    def _is_inward(self, message: MQTTMessage) -> bool:
+        """Whether a message is for the mesh. The broker may send a second copy for a lookup or a former filter."""
+        identifiers = getattr(message.properties, "SubscriptionIdentifier", ())
+        if identifiers and self._inward_ids.isdisjoint(identifiers):
+            return False
+        return self._is_importing and self._route.is_inward(message.topic)
 
     def _recognize_bridge(self, marks: list[Mark], *, is_retained: bool) -> bool:
         """Add the last bridge of this mesh that a message has passed to the members; return whether there is one."""
@@ -538,17 +560,6 @@ class Session:
                 return True
         return False
 
-    def _recognize_value(self, topic: str, mark: Mark) -> bool:
-        """Return whether a retained message came from this mesh, although its bridge is unknown."""
-        state = self._state
-        if state.is_inherited(topic, mark):
-            return True
-        # What arrives later is from a member that is alive, and that only the broker still connects with this bridge.
-        if not (self._is_starting and state.is_left_behind(mark)):
-            return False
-        state.stored.expect([topic])  # A keeper may not have noticed its publisher's death yet.
-        return True
-
     def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
         """Record what the broker retains now."""
         is_known = topic in self._retained or topic in self._confirmed
@@ -561,15 +572,6 @@ class Session:
                 self._state.mark_stale([topic])
         elif self._route.outward_pattern(topic) is not None:
             self._retained[topic] = mark
-            if self._is_importing and self._route.is_inward(topic) and self._is_reverted(topic, mark):
-                self._state.mark_stale([topic])
-
-    def _is_reverted(self, topic: str, mark: Mark) -> bool:
-        """Whether a bridge has sent an earlier message of a running node, such as its false last words."""
-        value = self._state.kept.newest(topic)
-        if value is None or value.stored or mark.bridge not in self._state.members:
-            return False
-        return mark.node == value.publisher.uuid.hex and mark.published < value.published
 
     async def _import(self, message: MQTTMessage) -> None:
         state = self._state
@@ -579,7 +581,8 @@ class Session:
         imported = Imported(content, batch.expires, time.monotonic(), self._is_starting)
         known = state.imported.get(topic)
         is_unchanged = known is not None and known.is_repeated_by(imported)
-        if message.retain and self._is_starting and is_unchanged:
+        may_be_repeated = message.dup or (self._has_caught_up and self._is_starting)
+        if message.retain and may_be_repeated and is_unchanged:
             # With a new date, it would replace what the mesh has got during the outage.
             self._confirmed.add(topic)
             return
@@ -635,6 +638,8 @@ def is_mqtt_topic(topic: str) -> bool:
 
 
 def _without_payload(message: MQTTMessage) -> Batch:
+    with suppress(AttributeError):  # `read_properties` accepts only one identifier.
+        del message.properties.SubscriptionIdentifier  # type: ignore[union-attr]
     encoded: bytes = message.properties.pack() if message.properties else b"\0"  # type: ignore[no-untyped-call]
     found, forwarded, _ = read_properties(encoded, 0, OF_DELIVERY)
     expires = time.monotonic() + found[EXPIRY] if EXPIRY in found else 0.0

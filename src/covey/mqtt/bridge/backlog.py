@@ -1,0 +1,99 @@
+"""The mesh's messages that wait for the broker. No I/O."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from covey.mesh.topics.marks import is_last_words
+
+from .kept import memory_of
+
+if TYPE_CHECKING:
+    from covey.mesh.topics.message import TopicMessage
+
+MAX_WAIT = 120.0
+"""Seconds for which a message may wait, in either direction. After that it is dropped, since it may be a command."""
+MAX_BYTES = 64 << 20
+"""The memory for the messages that wait."""
+_HIGH_WATER_MARK = 256 << 10
+
+
+class Waiting(NamedTuple):
+    """A message from the mesh that the broker has not acknowledged."""
+
+    message: TopicMessage[Any]
+    deadline: float
+    """The monotonic time at which it is too old."""
+    disconnects: int = 0
+    """How many connections have ended with it as the first unacknowledged message."""
+
+
+class Backlog:
+    """A queue that drops its oldest messages when it is full, and those that have waited for too long.
+
+    Args:
+        on_drop: called with each dropped message and the reason.
+    """
+
+    def __init__(self, on_drop: Callable[[TopicMessage[Any], str], None]) -> None:
+        self._on_drop = on_drop
+        self._queue: deque[Waiting] = deque()
+        self._bytes = 0
+        self.filled = asyncio.Event()
+        """Set while messages wait."""
+        self.emptied = asyncio.Event()
+        """Set while none does."""
+        self.emptied.set()
+
+    def __len__(self) -> int:
+        return len(self._queue)
+
+    @property
+    def is_long(self) -> bool:
+        """Whether it holds enough messages to keep a connection busy."""
+        return self._bytes > _HIGH_WATER_MARK
+
+    @property
+    def first(self) -> Waiting | None:
+        """The message to send next."""
+        return self._queue[0] if self._queue else None
+
+    def add(self, message: TopicMessage[Any]) -> None:
+        """Append a message. The time that it has spent in the mesh counts as waiting."""
+        # Last words are dated when they are prepared, which can be long before they take effect.
+        is_age_known = message.sent and not is_last_words(message)
+        age = max(0.0, time.time() - message.sent) if is_age_known else 0.0
+        self._queue.append(Waiting(message, time.monotonic() + MAX_WAIT - age))
+        self._grow(memory_of(message))
+
+    def put_back(self, unacknowledged: Sequence[Waiting]) -> None:
+        """Return the messages of a connection that has ended, oldest first, to the front of the queue."""
+        self._queue.extendleft(reversed(unacknowledged))
+        self._grow(sum(memory_of(waiting.message) for waiting in unacknowledged))
+
+    def pop(self) -> Waiting:
+        """Remove and return the first message."""
+        waiting = self._queue.popleft()
+        self._bytes -= memory_of(waiting.message)
+        if not self._queue:
+            self.filled.clear()
+            self.emptied.set()
+        return waiting
+
+    def expire(self) -> None:
+        """Drop the messages at the front that are too old."""
+        now = time.monotonic()
+        while self._queue and self._queue[0].deadline <= now:
+            self._on_drop(self.pop().message, f"it was not sent within {MAX_WAIT:.0f} s")
+
+    def _grow(self, size: int) -> None:
+        self._bytes += size
+        if self._queue:
+            self.filled.set()
+            self.emptied.clear()
+        while self._bytes > MAX_BYTES and len(self._queue) > 1:  # A single message may have any size.
+            self._on_drop(self.pop().message, f"more than {MAX_BYTES >> 20} MiB were waiting for the broker")
