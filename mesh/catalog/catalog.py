@@ -241,6 +241,11 @@ class Catalog:
         self._update()
         return self.index.ports()
 
+    def maintenance_of(self, uuid: UUID) -> str:
+        """Return why a node is in maintenance; empty if it is not."""
+        entries = self._entries.get(uuid)
+        return "" if entries is None else entries.maintenance
+
     async def wait_change(self, name: str) -> None:
         """Wait until the instances of a name, or `can_answer`, may have changed.
 

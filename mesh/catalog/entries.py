@@ -90,6 +90,11 @@ class NodeEntries:
             self.details = wire.decode_details(text)
             self._text = text
 
+    @property
+    def maintenance(self) -> str:
+        """Why the node is in maintenance; empty if it is not."""
+        return wire.printable_reason(self.details.maintenance) if self.details else ""
+
     def instances(
         self, peer: Peer, machine: str, permissions: Permissions, tags: Collection[str], networks: Networks
     ) -> list[Instance]:
@@ -116,11 +121,18 @@ class NodeEntries:
             state: State
             if extra.failed:
                 state = "lost"
+            elif extra.maintenance:
+                state = "maintenance"
             elif offered.is_up:
                 state = live_state
             else:
                 state = "down"
             reason = "" if offered.is_up else wire.printable_reason(extra.why)
+            if state == "maintenance":
+                reason = self.maintenance
+            elif not offered.port:
+                # The machine stays up, because whoever works on it needs its name in DNS and in Ansible.
+                reason = wire.maintenance_text(self.maintenance)
 
             # Without a usable address, the port is hidden, unless one has worked before or could not be tested.
             key = offered.name, offered.address, offered.port

@@ -46,6 +46,11 @@ class InstanceIndex:
             self._by_node[node] = new
         removed = old - new
         added = new - old
+        # A port in maintenance is remembered before each update, but that must last only if it is gone now.
+        withdrawn = {_PLACE(instance) for instance in old if instance.state == "maintenance"}
+        for instance in new:
+            if withdrawn and _PLACE(instance) in withdrawn:
+                self._lost.pop((instance.name, instance.address, instance.port), None)
         for instance in added:
             self._by_name.setdefault(instance.name, set()).add(instance)
             for address in instance.addresses:
@@ -80,19 +85,22 @@ class InstanceIndex:
                 del self._addresses[address]
 
     def remember_lost(self, node: UUID, now: float, *, has_vanished: bool = True) -> None:
-        """Keep listing ports of a node as lost after `update` has removed them: all, or only those that failed."""
+        """Keep listing ports of a node as lost after `update` has removed them: all, or only those that failed.
+
+        Ports in maintenance keep that state, so that a reboot of their machine raises no alert.
+        """
         for instance in self._by_node.get(node, ()):
             if not instance.port:
                 continue  # It is a machine.
-            if instance.state == "lost":
-                reason = instance.reason
+            if instance.state in ("lost", "maintenance"):
+                lost = instance
             elif has_vanished and instance.state != "hidden":
-                reason = "its node vanished"
+                lost = replace(instance, state="lost", reason="its node vanished")
             else:
                 continue
             if self._is_also_offered(instance):
                 continue  # Another node still reports the state of this port.
-            lost = replace(instance, state="lost", tags=instance.tags[:_MAX_LOST_TAGS], reason=reason)
+            lost = replace(lost, tags=instance.tags[:_MAX_LOST_TAGS])
             self._lost[instance.name, instance.address, instance.port] = lost, now + KEEP_LOST
 
     def _is_also_offered(self, instance: Instance) -> bool:
@@ -191,4 +199,5 @@ def _joined(first: Instance, other: Instance) -> Instance:
     if first.state != other.state:
         return first
     addresses = tuple(dict.fromkeys((*first.addresses, *other.addresses)))
-    return replace(first, tags=tuple(sorted({*first.tags, *other.tags})), addresses=addresses)
+    tags = tuple(sorted({*first.tags, *other.tags}))
+    return replace(first, tags=tags, addresses=addresses, reason=first.reason or other.reason)

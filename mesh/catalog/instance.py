@@ -12,7 +12,7 @@ from covey.values import Value
 from ..config import as_tags
 from ..headers import MAX_STRING
 
-State: TypeAlias = Literal["up", "silent", "down", "hidden", "lost"]
+State: TypeAlias = Literal["up", "silent", "maintenance", "down", "hidden", "lost"]
 """The health of an instance, from best to worst."""
 
 
@@ -29,9 +29,9 @@ class Instance(Value):
     port: int
     """0 for a machine."""
     state: State
-    """"up": its check passes. "silent": it was up, but its node is evasive. "down": its check fails, or its address
-    no longer answers. "hidden": this machine cannot reach it. "lost": its node vanished, or its program crashed, within
-    the last 10 minutes."""
+    """"up": its check passes. "silent": it was up, but its node is evasive. "maintenance": its agent has withdrawn it
+    on purpose. "down": its check fails, or its address no longer answers. "hidden": this machine cannot reach it.
+    "lost": its node vanished, or its program crashed, within the last 10 minutes."""
     tags: tuple[str, ...]
     """Its own tags and those of its node and its machine's agent, sorted."""
     node: UUID
@@ -39,7 +39,7 @@ class Instance(Value):
     addresses: tuple[str, ...] = ()
     """All its addresses that this machine can use, IPv4 and IPv6, beginning with `address`."""
     reason: str = ""
-    """Why it is down, hidden or lost."""
+    """Why it is in maintenance, down, hidden or lost."""
     machine_id: str = ""
     """Tells machines of the same name apart, until they reboot."""
 

@@ -113,7 +113,8 @@ class OwnMachine:
         networks: all addresses of the machine.
         hosts: those at which ports are offered, the best first; the loopback address if there is no other.
         version: increases when `networks` changes.
-        observers: functions to call then, or when the name changes.
+        observers: functions to call then, or when the name or `maintenance` changes.
+        maintenance: why the node's ports are withdrawn; empty if they are not.
     """
 
     _task: asyncio.Task[None]
@@ -121,6 +122,7 @@ class OwnMachine:
     def __init__(self, config: NodeConfig, members: Members, services: ServiceDispatcher) -> None:
         self.observers: list[Callable[[], None]] = []
         self.version = 0
+        self.maintenance = ""
         self._config = config
         self._members = members
         self._services = services
@@ -177,7 +179,14 @@ class OwnMachine:
             tuple(str(own) for own in self._stated if own.is_inner),
             self._is_direct,
             dict(self._ports.values()),
+            self.maintenance,
         )
+
+    def set_maintenance(self, reason: str) -> None:
+        """Withdraw all ports of the node for this reason, or bring them back if it is empty. Their checks go on."""
+        if reason != self.maintenance:
+            self.maintenance = reason
+            self._handle_change()
 
     def describe_port(self, offer: object, key: str, details: wire.PortDetails) -> None:
         """Set the details of an offer. They are announced together with the change of its service that follows."""

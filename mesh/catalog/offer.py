@@ -436,8 +436,10 @@ class Offer:
         """Return the name of the service, and its details."""
         settings = replace(self._settings, tags=self.tags)
         hosts = self._hosts
-        service = settings.service(is_up=self.is_healthy)
-        details = wire.PortDetails(why=self._reported_problem, failed=self._has_failed)
+        maintenance = wire.maintenance_text(self._offers.machine.maintenance)
+        service = settings.service(is_up=self.is_healthy and not maintenance)
+        why = maintenance or self._reported_problem
+        details = wire.PortDetails(why=why, failed=self._has_failed, maintenance=bool(maintenance))
         if settings.address:
             return service, details
         passing = [host for host in hosts if host in self._passing] or hosts
@@ -456,7 +458,8 @@ class Offer:
         serving = self._serving
         is_offered = serving is not None and serving.is_offered
         state = self._settings, self._reported_tags, self.is_healthy, self._reported_problem, self._passing
-        is_unchanged = (*state, machine.version) == self._announced and not self._has_failed
+        machine_state = machine.version, machine.maintenance
+        is_unchanged = (*state, *machine_state) == self._announced and not self._has_failed
         if is_offered and is_unchanged:
             return
         service, details = self._describe()
@@ -469,7 +472,7 @@ class Offer:
         else:
             self._serving = self._offers.services.serve(service, _reject_call, 1)
             self._serving.start()
-        self._announced = *state, machine.version
+        self._announced = *state, *machine_state
 
     def _withdraw(self) -> None:
         self._offers.machine.forget_port(self)
@@ -487,7 +490,7 @@ class Offer:
         offers = self._offers
         is_offered = self._is_running and self._serving is not None and self._serving.is_offered
         is_up = is_offered and self.is_healthy and not offers.is_closed
-        if not (settings.advertise and is_up):
+        if not (settings.advertise and is_up) or offers.machine.maintenance:
             return None
         interfaces = self._advertised_interfaces()
         if interfaces is None:

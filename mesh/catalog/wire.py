@@ -51,6 +51,8 @@ class PortDetails(Value, omit_defaults=True):
     """Why it is down."""
     failed: bool = False
     """Whether its node is about to leave because the port's program has failed."""
+    maintenance: bool = False
+    """Whether it is announced as down because its node is in maintenance."""
 
 
 class Details(Value, omit_defaults=True):
@@ -67,6 +69,8 @@ class Details(Value, omit_defaults=True):
     """Whether all its seeds see it at one of these addresses, and so without NAT."""
     ports: dict[str, PortDetails] = msgspec.field(default_factory=dict)
     """By `port_key`."""
+    maintenance: str = ""
+    """Why the node is in maintenance; empty if it is not."""
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -137,6 +141,11 @@ def host_address(text: str) -> str:
 def port_key(service: str) -> str:
     """Return the `NAME [ADDRESS:]PORT` of a service, under which `Details` lists it."""
     return " ".join(service.removeprefix(PREFIX).split(" ", 2)[:2])
+
+
+def maintenance_text(reason: str) -> str:
+    """Return the reason for maintenance as it is shown next to another state; empty without one."""
+    return reason and f"in maintenance: {reason}"
 
 
 def printable_reason(text: str) -> str:

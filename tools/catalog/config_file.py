@@ -1,12 +1,10 @@
-"""Reads the agent's TOML file. Every error names its line."""
+"""Reads the agent's TOML file."""
 
 from __future__ import annotations
 
-import re
 import tomllib
-from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
@@ -14,16 +12,21 @@ import msgspec
 from covey.errors import OptionError, PermissionDenied, UsageError
 from covey.mesh.catalog.instance import checked_tags
 from covey.mesh.catalog.offer import OfferSettings, offer_settings, require_permission
-from covey.mesh.catalog.wire import PREFIX
+from covey.mesh.catalog.wire import MAX_REASON, PREFIX
 from covey.mesh.config import checked_service
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
-from covey.tools.input import as_utf_8, found_program
+from covey.tools.input import found_program
 from covey.values import Value
 
 Path = tuple[str | int, ...]
 """The keys and indexes that lead to a value."""
 MAX_FILE_SIZE = 1 << 20
-_SECTIONS: Final = {"tags": tuple[str, ...], "offer": dict[str, Any], "serve": dict[str, Any]}
+_SECTIONS: Final = {
+    "tags": tuple[str, ...],
+    "maintenance": str,
+    "offer": dict[str, Any],
+    "serve": dict[str, Any],
+}
 _OFFER_KEYS: Final = {
     "port": int,
     "tags": tuple[str, ...],
@@ -45,18 +48,17 @@ _EXAMPLES: Final = {
     "check_failures": "check_failures = 3",
     "check_successes": "check_successes = 3",
     "advertise": 'advertise = "_http._tcp"',
+    "maintenance": 'maintenance = "new disk"',
 }
-_LOOKALIKES = re.compile("[\u00a0\u2018\u2019\u201c-\u201e]")
-"""No-break spaces and typographic quotes, which come from copying out of documents."""
-_POSITION = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)$")
+_NOT_UTF_8 = "the file is not encoded in UTF-8; save it as UTF-8"
+_MISPLACED = "this line belongs above the first [table] of the file"
 
 
 class ConfigError(UsageError):
     """An invalid configuration file."""
 
-    def __init__(self, file: str, line: int, reason: str) -> None:
-        super().__init__(f"{file}, line {line}: {reason}")
-        self.line = line
+    def __init__(self, file: str, reason: str) -> None:
+        super().__init__(f"{file}: {reason}")
 
 
 class AgentConfig(Value):
@@ -66,14 +68,16 @@ class AgentConfig(Value):
     offers: tuple[OfferSettings, ...] = ()
     programs: Mapping[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
     """The program that answers each service."""
+    maintenance: str = ""
+    """Why the ports and services are withdrawn; empty if they are not."""
 
 
 class _Invalid(Exception):
-    """An error at a key whose line is not known yet."""
+    """An error at a key."""
 
     def __init__(self, path: Path, reason: str) -> None:
-        super().__init__(f"{'.'.join(key for key in path if isinstance(key, str))}: {reason}")
-        self.path = path
+        keys = "".join(f".{key}" if isinstance(key, str) else f" (table {key + 1})" for key in path)
+        super().__init__(f"{keys.removeprefix('.')}: {reason}")
 
 
 def parse_config(file: str, data: bytes, permissions: Permissions = UNRESTRICTED) -> AgentConfig:
@@ -83,27 +87,20 @@ def parse_config(file: str, data: bytes, permissions: Permissions = UNRESTRICTED
         ConfigError: it is invalid, names a missing program, or needs more than these permissions.
     """
     if len(data) > MAX_FILE_SIZE:
-        raise ConfigError(file, 1, f"the file has more than {MAX_FILE_SIZE} bytes")
-    data = as_utf_8(data)
+        raise ConfigError(file, f"the file has more than {MAX_FILE_SIZE} bytes")
+    if b"\0" in data:  # UTF-16 without a byte order mark can pass for UTF-8.
+        raise ConfigError(file, _NOT_UTF_8)
     try:
-        text = data.decode()
-        return _config(tomllib.loads(text), permissions)
-    except UnicodeDecodeError as error:
-        raise ConfigError(file, data.count(b"\n", 0, error.start) + 1, "save the file as UTF-8") from None
+        return _config(tomllib.loads(data.decode("utf-8-sig")), permissions)
+    except UnicodeDecodeError:
+        raise ConfigError(file, _NOT_UTF_8) from None
     except tomllib.TOMLDecodeError as error:
-        position = _POSITION.search(str(error))
-        last_line = text.rstrip().count("\n") + 1
-        line = int(position[1]) if position and position[1] else last_line
-        reason = _POSITION.sub("", str(error))
-        if _LOOKALIKES.search("".join(text.split("\n")[line - 1 : line])):
-            reason += "; replace its typographic quotes or no-break spaces with plain ones"
-        elif twice := re.match(r"Cannot declare \('offer', '([a-z0-9-]+)'\) twice", reason):
-            reason += f"; for several ports, write [[offer.{twice[1]}]] for each"
-        raise ConfigError(file, line, reason) from None
+        example = "a port is offered by [offer.NAME], and below it port = NUMBER"
+        raise ConfigError(file, f"the file is not valid TOML: {error}; {example}") from None
     except RecursionError:
-        raise ConfigError(file, 1, "its values are nested too deeply") from None
+        raise ConfigError(file, "its values are nested too deeply") from None
     except _Invalid as error:
-        raise ConfigError(file, _line_of(error.path, text.split("\n")), str(error)) from None
+        raise ConfigError(file, str(error)) from None
 
 
 def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfig:
@@ -119,11 +116,22 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
     programs = {}
     for name, program in sections.get("serve", {}).items():
         with _at("serve", name, example=f'{name} = ["uptime", "-p"]'):
+            if name == "maintenance" and isinstance(program, str):
+                raise OptionError("name", _MISPLACED)
             if name.startswith(PREFIX):
                 raise OptionError("name", "this name is reserved for ports; write [offer.NAME] instead")
             require_permission(permissions, checked_service(name))
             programs[name] = found_program(msgspec.convert(program, tuple[str, ...]))
-    return AgentConfig(tags, offers, programs)
+    return AgentConfig(tags, offers, programs, _maintenance(sections.get("maintenance")))
+
+
+def _maintenance(reason: str | None) -> str:
+    if reason is None:
+        return ""
+    if not (reason.strip() and reason.isprintable() and len(reason) <= MAX_REASON):
+        advice = f"give a reason in one line of up to {MAX_REASON} characters, or remove this line"
+        raise _Invalid(("maintenance",), advice)
+    return reason
 
 
 def _offers(name: str, tables: object, permissions: Permissions) -> list[OfferSettings]:
@@ -167,7 +175,8 @@ def _typed(path: Path, table: Mapping[str, Any], types: Mapping[str, Any]) -> di
     values = {}
     for key, value in table.items():
         if key not in types:
-            raise _Invalid((*path, key), f"unknown key; the keys here are {', '.join(types)}")
+            advice = _MISPLACED if key == "maintenance" else f"the keys here are {', '.join(types)}"
+            raise _Invalid((*path, key), f"unknown key; {advice}")
         with _at(*path, key, example=_EXAMPLES.get(key, "")):
             values[key] = msgspec.convert(value, types[key])
     return values
@@ -183,23 +192,3 @@ def _at(*path: str | int, example: str = "") -> Iterator[None]:
         raise _Invalid(path, f"{error}; write it like {example}" if example else str(error)) from None
     except PermissionDenied as error:
         raise _Invalid(path, str(error)) from None
-
-
-def _line_of(path: Path, lines: Sequence[str]) -> int:
-    """Return the line that defines a key. tomllib keeps no positions, so this bisects the file."""
-
-    def is_defined_by(count: int) -> bool:
-        for end in range(count, len(lines) + 1):  # A value may continue on the next lines.
-            with suppress(tomllib.TOMLDecodeError):
-                return _has(tomllib.loads("\n".join(lines[:end])), path)
-        return True
-
-    return bisect_left(range(len(lines)), True, key=is_defined_by)
-
-
-def _has(table: object, path: Path) -> bool:
-    if not path:
-        return True
-    if isinstance(key := path[0], int):
-        return isinstance(table, list) and key < len(table) and _has(table[key], path[1:])
-    return isinstance(table, dict) and key in table and _has(table[key], path[1:])

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Self
 from covey.errors import CoveyError, OptionError, PermissionDenied, ResourceError
 from covey.logs import get_logger
 from covey.mesh.catalog.offer import Offer, OfferSettings
+from covey.mesh.catalog.wire import maintenance_text
 from covey.mesh.headers import MAX_GROUPS
 from covey.mesh.services import DEFAULT_DRAIN
 from covey.mesh.services.messages import MAX_SERVICES
@@ -161,6 +162,9 @@ class Configured:
         node = self._node
         others = len(node.own_services) - len(self._offers) - len(self._servings)
         config = _combined(self._fixed, config, others)
+        # Ports leave first and return last, so that neither a long drain nor a removed port reaches a client.
+        if config.maintenance:
+            self._set_maintenance(config.maintenance)
         for tag in config.tags:
             await node.join(tag)
         for tag in set(self._applied.tags) - set(config.tags):
@@ -173,6 +177,13 @@ class Configured:
         await self._apply_offers({settings.key: settings for settings in config.offers})
         for name in config.programs.keys() - self._servings.keys():
             self._servings[name] = await node.serve(name, self._handle, drain=self._drain).__aenter__()
+        self._set_maintenance(config.maintenance)
+
+    def _set_maintenance(self, reason: str) -> None:
+        machine = self._node._running.start_machine()
+        if reason != machine.maintenance:
+            machine.set_maintenance(reason)
+            _log.warning("this agent is %s", maintenance_text(reason) or "back from maintenance")
 
     async def _apply_offers(self, wanted: dict[tuple[str, str, int], OfferSettings]) -> None:
         added = [settings for key, settings in wanted.items() if key not in self._offers]
@@ -209,13 +220,14 @@ def check_config(fixed: AgentConfig, file: str) -> None:
 
 
 def _combined(fixed: AgentConfig, config: AgentConfig, other_services: int = 0) -> AgentConfig:
-    """Merge the command line and the file. Raises OptionError if they exceed the limits of a node."""
+    """Return what the command line and the file offer now. Raises OptionError if they exceed the limits of a node."""
     tags = {*fixed.tags, *config.tags}
     offers = {settings.key: settings for settings in (*config.offers, *fixed.offers)}
     if other_services + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
         limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
         raise OptionError("config", f"an agent can have at most {limits}")
-    return AgentConfig(tuple(sorted(tags)), tuple(offers.values()), config.programs)
+    programs = {} if config.maintenance else config.programs
+    return AgentConfig(tuple(sorted(tags)), tuple(offers.values()), programs, config.maintenance)
 
 
 def _read(file: str) -> bytes:

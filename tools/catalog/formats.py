@@ -31,8 +31,8 @@ def instance_fields(instance: Instance) -> dict[str, object]:
 
 def prometheus_targets(instances: Iterable[Instance]) -> list[dict[str, object]]:
     """Return the response for `http_sd_configs`. Tags are meta labels, so a new tag does not start a new series."""
-    # The address of a hidden port may belong to another machine here.
-    visible = [instance for instance in instances if instance.state != "hidden"]
+    # The address of a hidden port may belong to another machine here, and one in maintenance must raise no alert.
+    visible = [instance for instance in instances if instance.state not in ("hidden", "maintenance")]
     keys = (tag.partition("=")[0] for instance in visible for tag in instance.tags)
     names = distinct_names(keys, _label_name, "_")
     return [{"targets": [str(instance)], "labels": _labels(instance, names)} for instance in visible]

@@ -51,7 +51,10 @@ class _FindCommand(MeshCommand):
 @mesh_options
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Only those with this tag; repeatable.")
 @click.option(
-    "--all", "unhealthy", is_flag=True, help="Also print those that are down, hidden or lost, and why."
+    "--all",
+    "unhealthy",
+    is_flag=True,
+    help="Also print those that are in maintenance, down, hidden or lost, and why.",
 )
 @click.option(
     "--offers", "all_names", is_flag=True, help="Without NAME: list the ports of all names, not the machines."
@@ -156,8 +159,9 @@ def command(
             if not is_enough:
                 shortage = no_peers_text(node) or _shortage(node, wanted, tags, len(usable), count)
             if needs_reasons:
-                for reason in _reasons(found):
-                    write_notice(reason)
+                _explain(found)
+            elif form == "address":
+                _explain([entry for entry in found if _is_in_maintenance(entry)])
             if incomplete:
                 write_notice(incomplete)
             if shortage:
@@ -194,13 +198,17 @@ def _line(instance: Instance, form: str, *, with_name: bool) -> str:
     return "\t".join(columns)
 
 
-def _reasons(instances: Sequence[Instance]) -> list[str]:
-    """Return why instances are not healthy."""
-    return [
-        f"{entry.name or 'the machine'} at {entry} ({entry.machine}) is {entry.state}: {entry.reason}"
-        for entry in instances
-        if entry.reason
-    ][:_MAX_EXPLAINED]
+def _explain(instances: Sequence[Instance]) -> None:
+    """Say on standard error why instances are not healthy."""
+    for entry in [entry for entry in instances if entry.reason][:_MAX_EXPLAINED]:
+        state = "in maintenance" if entry.state == "maintenance" else entry.state
+        # The reason of a machine that is up already says that it is in maintenance.
+        condition = entry.reason if state == "up" else f"{state}: {entry.reason}"
+        write_notice(f"{entry.name or 'the machine'} at {entry} ({entry.machine}) is {condition}")
+
+
+def _is_in_maintenance(instance: Instance) -> bool:
+    return instance.state == "maintenance" or (instance.state == "up" and bool(instance.reason))
 
 
 def _shortage(node: Node, name: str | None, tags: Sequence[str], found: int, count: int) -> str:

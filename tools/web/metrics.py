@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 
 from prometheus_client import CollectorRegistry
@@ -72,7 +72,7 @@ class _NodeCollector(Collector):
         for state in (Liveness.ALIVE, Liveness.EVASIVE):
             peers.add_metric((state.value,), states[state])
         yield peers
-        yield _ports(node.instances())
+        yield from _ports(node.instances())
         meaning = "Subscribers that receive this node's topics by multicast."
         yield GaugeMetricFamily("covey_multicast_subscribers", meaning, value=counters.multicast_subscribers)
         for name, meaning in COUNTERS.items():
@@ -88,20 +88,24 @@ class _NodeCollector(Collector):
         yield refusals
 
 
-def _ports(instances: Iterable[Instance]) -> Metric:
-    """Return the health of the offered ports. That of a hidden one is unknown here."""
-    series: dict[tuple[str, str, str], bool] = {}
+def _ports(instances: Iterable[Instance]) -> Iterator[Metric]:
+    """Yield the health of the offered ports. That of a hidden one is unknown here."""
+    series: defaultdict[tuple[str, str, str], set[str]] = defaultdict(set)
     for instance in instances:
-        if instance.state == "hidden":
-            continue
-        labels = instance.name, instance.machine, str(instance.port)
+        if instance.state != "hidden":
+            series[instance.name, instance.machine, str(instance.port)].add(instance.state)
+    names = "name", "machine", "port"
+    meaning = "0 if an offered port is down or lost, 1 if it is healthy or in maintenance."
+    up = GaugeMetricFamily("covey_port_up", meaning, labels=names)
+    meaning = "1 for each offered port that is in maintenance."
+    maintenance = GaugeMetricFamily("covey_port_maintenance", meaning, labels=names)
+    for labels, states in series.items():
         # Ports that differ only in their address share a series, which must not conceal a failure.
-        series[labels] = series.get(labels, True) and instance.state in ("up", "silent")
-    meaning = "1 if an offered port is healthy, 0 if it is down or lost."
-    gauge = GaugeMetricFamily("covey_port_up", meaning, labels=("name", "machine", "port"))
-    for labels, is_up in series.items():
-        gauge.add_metric(labels, int(is_up))
-    return gauge
+        up.add_metric(labels, int(states.isdisjoint(("down", "lost"))))
+        if "maintenance" in states:
+            maintenance.add_metric(labels, 1)
+    yield up
+    yield maintenance
 
 
 def registry_of(node: Node, dns_counters: Mapping[str, int]) -> CollectorRegistry:

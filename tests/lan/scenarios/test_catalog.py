@@ -201,6 +201,56 @@ async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(la
     assert not await asyncio.to_thread(Path(f"/proc/{server_pid}").exists)
 
 
+async def test_maintenance_loses_no_request_and_raises_no_alert(lan, tmp_path):
+    require("haproxy", "dig")
+    balancer, first, second = lan(hosts=3).hosts
+    config = tmp_path / "web.toml"
+    usual = '[offer.web]\nport = 8080\nadvertise = "_http._tcp"\n'
+    config.write_text(usual)
+    server = await start(first, SERVER)
+    await start(second, SERVER)
+    await start(first, "covey agent --config web.toml")
+    await start(second, "covey agent --offer web=8080")
+    await start(balancer, "covey agent --dns 8653 --http 8670")
+    await resolves(balancer, "web.lab.internal", first.address, second.address)
+    await prints(balancer, "covey browse _http._tcp", "web on h2")
+    await start(balancer, "haproxy -db -f haproxy.cfg")
+    results = []
+
+    async def send_requests():
+        while True:
+            results.append(await get(balancer, 8000))
+            await asyncio.sleep(0.02)
+
+    async with asyncio.TaskGroup() as tasks:
+        load = [tasks.create_task(send_requests()) for _ in range(4)]
+        await until(lambda: set(results[-100:]) == {(200, "h2"), (200, "h3")})
+        results.clear()
+        config.write_text(f'maintenance = "new disk"\n{usual}')
+        await until(lambda: results[-100:] == [(200, "h3")] * 100)
+        server.terminate()
+        await server.wait()
+        await resolves(balancer, "web.lab.internal", second.address)
+        await resolves(balancer, "h2.lab.internal", first.address)
+        await prints(balancer, "covey find web --all --format table", "h2\tmaintenance\t\tnew disk")
+        await prints(balancer, "covey find --format table", "h2\tup\t\tin maintenance: new disk")
+        assert "web on h2" not in await run(balancer, "covey browse _http._tcp", None)
+        assert first.address not in (await get(balancer, 8670, "/prometheus/web"))[1]
+        _, metrics = await get(balancer, 8670, "/metrics")
+        assert re.findall(r'^covey_port_(\w+){machine="h2".* (\d)', metrics, re.M) == [
+            ("up", "1"),
+            ("maintenance", "1"),
+        ]
+
+        await start(first, SERVER)
+        config.write_text(usual)
+        await until(lambda: results[-100:].count((200, "h2")) > 20)
+        await prints(balancer, "covey browse _http._tcp", "web on h2")
+        for task in load:
+            task.cancel()
+    assert set(results) == {(200, "h2"), (200, "h3")}
+
+
 async def test_unhealthy_and_vanished_servers_leave_dns_but_not_prometheus(lan):
     require("dig", "prometheus")
     monitor, first, second = with_two_networks(lan)

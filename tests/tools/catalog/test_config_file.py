@@ -22,61 +22,69 @@ python = ['{sys.executable}', "-V"]
 """
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_files_from_windows_are_read(encoding):
     config = parse_config("a.toml", VALID.replace("\n", "\r\n").encode(encoding))
     assert config == parse_config("a.toml", VALID.encode())
     assert (config.tags, config.offers[0].port, list(config.programs)) == (("room=Küche",), 8080, ["python"])
 
 
-@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-@pytest.mark.parametrize(
-    ("old", "new", "line", "reason"),
-    [
-        ("8080", "80 80", 6, "Expected newline"),
-        ("8080", '"8080"', 6, "offer.web.port: Expected `int`, got `str`"),
-        ("8080", "80800", 6, "from 1 to 65535"),
-        ("8080", "[80, 81]", 6, r"write \[\[offer.web\]\]"),
-        ("[serve]", "[offer.web]", 9, r"write \[\[offer.web\]\]"),
-        ("[offer.web]", "[[offer.web]]\nport = 8080\n[[offer.web]]", 7, "listed twice"),
-        (
-            "[offer.web]\nport = 8080",
-            "[[offer.web]]\nport = 1\n[[offer.web]]\nport = 0",
-            8,
-            "from 1 to 65535",
-        ),
-        ('"/health"', "\u201c/health\u201d", 7, "typographic quotes"),
-        ("check =", 'check_interval = "10s"\ncheck =', 7, "in seconds"),
-        ("port = 8080", "", 5, "needs a port"),
-        ("check =", "chek =", 7, "unknown key; the keys here are port, tags"),
-        ('"/health"', '"health"', 7, "an HTTP path such as"),
-        ('"/health"', '[\n"no-such-program",\n]', 7, "'no-such-program' was not found"),
-        ("offer.web", "offer.Web", 5, "lowercase letters"),
-        ("offer.web", "offers.web", 5, "unknown key"),
-        ("[offer.web]\nport", "[offer]\nweb", 6, r"write \[offer.web\]"),
-        ('"room=Küche"', "7", 1, "Expected `str`, got `int`"),
-        ('"-V"]', '"-V"', 10, "Unclosed array"),
-        ("python =", '"port://web 8080 up" =', 10, r"write \[offer.NAME\]"),
-        ("python = [", 'x = "uptime"\npython = [', 10, "Expected `array`"),
-    ],
-)
-def test_an_error_names_its_line(old, new, line, reason, line_end):
-    with pytest.raises(ConfigError, match=f"^a.toml, line {line}: .*{reason}"):
-        parse_config("a.toml", VALID.replace(old, new).replace("\n", line_end).encode())
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
+def test_another_encoding_is_named_as_the_cause(encoding):
+    with pytest.raises(ConfigError, match="save it as UTF-8"):
+        parse_config("a.toml", VALID.encode(encoding))
 
 
 @pytest.mark.parametrize(
-    ("permissions", "line"),
+    "text", ['<?xml version="1.0"?>', '{"service": {"port": 80}}', "service {\n}", "service:\n  port: 80"]
+)
+def test_files_of_other_programs_are_told_to_be_toml(text):
+    with pytest.raises(ConfigError, match=r"not valid TOML: .*line 1.*\[offer.NAME\].*port = NUMBER"):
+        parse_config("a.toml", text.encode())
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reason"),
     [
-        (Permissions(groups=Patterns(("rack=*",))), 1),
-        (Permissions(offer=Patterns(("python",))), 5),
-        (Permissions(offer=Patterns(("port://web **",))), 10),
+        ("8080", "80 80", "Expected newline.*line 6"),
+        ("8080", '"8080"', "offer.web.port: Expected `int`, got `str`"),
+        ("8080", "80800", "offer.web.port: .*from 1 to 65535"),
+        ("8080", "[80, 81]", r"write \[\[offer.web\]\]"),
+        ("[offer.web]", "[[offer.web]]\nport = 8080\n[[offer.web]]", r"web \(table 2\): .*listed twice"),
+        ("check =", 'check_interval = "10s"\ncheck =', "in seconds"),
+        ("port = 8080", "", "offer.web: needs a port"),
+        ("check =", "chek =", "offer.web.chek: unknown key; the keys here are port, tags"),
+        ('"/health"', '"health"', "an HTTP path such as"),
+        ('"/health"', '["no-such-program"]', "offer.web.check: .*'no-such-program' was not found"),
+        ("offer.web", "offer.Web", "lowercase letters"),
+        ("offer.web", "offers.web", "offers: unknown key"),
+        ("[offer.web]\nport", "[offer]\nweb", r"write \[offer.web\]"),
+        ('"room=Küche"', "7", "tags: Expected `str`, got `int`"),
+        ("python =", '"port://web 8080 up" =', r"write \[offer.NAME\]"),
+        ("python = [", 'x = "uptime"\npython = [', "serve.x: Expected `array`"),
+        ("tags =", "maintenance = true\ntags =", 'write it like maintenance = "'),
+        ("tags =", 'maintenance = ""\ntags =', "maintenance: give a reason"),
+        ("tags =", f'maintenance = "{"x" * 201}"\ntags =', "up to 200 characters"),
+        ("check =", 'maintenance = "disk"\ncheck =', "above the first"),
+        ("python =", 'maintenance = "disk"\npython =', "above the first"),
     ],
 )
-def test_what_the_certificate_forbids_is_an_error(permissions, line):
-    with pytest.raises(ConfigError) as caught:
+def test_an_error_names_its_place_and_cause(old, new, reason):
+    with pytest.raises(ConfigError, match=f"^a.toml: .*{reason}"):
+        parse_config("a.toml", VALID.replace(old, new).encode())
+
+
+@pytest.mark.parametrize(
+    ("permissions", "key"),
+    [
+        (Permissions(groups=Patterns(("rack=*",))), "tags"),
+        (Permissions(offer=Patterns(("python",))), "offer.web"),
+        (Permissions(offer=Patterns(("port://web **",))), "serve.python"),
+    ],
+)
+def test_what_the_certificate_forbids_is_an_error(permissions, key):
+    with pytest.raises(ConfigError, match=f"^a.toml: {key}: "):
         parse_config("a.toml", VALID.encode(), permissions)
-    assert caught.value.line == line
 
 
 def test_a_name_may_have_several_ports():

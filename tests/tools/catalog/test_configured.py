@@ -11,6 +11,7 @@ from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from covey.tools.catalog.config_file import AgentConfig
 from covey.tools.catalog.configured import Configured
+from covey.tools.catalog.formats import prometheus_targets
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
@@ -33,7 +34,7 @@ async def test_changes_of_the_file_apply_and_invalid_ones_do_not(tmp_path, loopb
         await anext(changes)
 
         write('tags = ["b"]\noffer.web = {port = 0}')
-        await until(lambda: "agent.toml, line 2: offer.web.port" in caplog.text)
+        await until(lambda: "agent.toml: offer.web.port" in caplog.text)
         write("".join(f"offer.w{port} = {{port = {port}}}\n" for port in range(1, 300)))
         await until(lambda: "at most 256" in caplog.text)
         file.unlink()
@@ -92,3 +93,44 @@ async def test_a_hanging_check_holds_up_neither_the_start_nor_a_reload(tmp_path,
         await until(lambda: "port://a 1 up" in node.own_services)
         file.write_text('offer.b = {port = 2, check = "none"}')
         await until(lambda: node.own_services == {"port://b 2 up", "port://ssh 22 up"})
+
+
+async def test_maintenance_withdraws_ports_and_drains_services_until_its_line_is_removed(tmp_path, loopback):
+    file = tmp_path / "agent.toml"
+    usual = f"offer.web = {{port = 80, check = 'none'}}\nserve.hi = ['{sys.executable}']"
+    file.write_text(usual)
+    started, may_end = asyncio.Event(), asyncio.Event()
+
+    async def answer(_program, _call):
+        started.set()
+        await may_end.wait()
+        return b"done"
+
+    def states():
+        return [(port.state, port.reason) for port in client.instances()]
+
+    async with Node(interface=loopback) as client:
+        async with (
+            Node(interface=loopback) as node,
+            Configured(node, FIXED, str(file), answer, interval=0.01),
+        ):
+            await until(lambda: states() == [("up", "")] * 2)
+            call = asyncio.create_task(client.call("hi", b""))
+            await started.wait()
+            file.write_text(f"maintenance = 'new disk'\n{usual}")
+            await until(lambda: states() == [("maintenance", "new disk")] * 2)
+            assert await client.find("web") == prometheus_targets(client.instances()) == []
+            await until(lambda: "hi" not in node.own_services)
+            may_end.set()
+            assert await call == b"done"
+
+            file.write_text(usual)
+            await until(lambda: states() == [("up", "")] * 2 and "hi" in node.own_services)
+            assert await client.call("hi", b"") == b"done"
+            file.write_text(f"maintenance = 'reboot'\n{usual}")
+            await until(lambda: states() == [("maintenance", "reboot")] * 2)
+
+        await until(lambda: not client.peers())
+        assert states() == [("maintenance", "reboot")] * 2
+        async with Node(interface=loopback) as node, Configured(node, FIXED, str(file), answer):
+            assert node.own_services == {"port://ssh 22 down", "port://web 80 down"}
