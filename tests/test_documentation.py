@@ -26,6 +26,7 @@ PAGES = {
         *ROOT.glob("docs/**/*.md"),
         *ROOT.glob("examples/*.md"),
         ROOT / "benchmarks/README.md",
+        ROOT / "tests/README.md",
     ]
 }
 _LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
