@@ -1,11 +1,12 @@
 from __future__ import annotations
 
 import os
+import random
 from pathlib import Path
 
 import pytest
 
-from covey.errors import MessageTooLarge
+from covey.errors import InvalidValue, MessageTooLarge
 from covey.tools.input import lines_from
 
 
@@ -17,17 +18,15 @@ from covey.tools.input import lines_from
         (b"one\n", [b"one"]),
         (b"one\r\n\ntwo\xff\nthree", [b"one", b"", b"two\xff", b"three"]),
         (b"\xef\xbb\xbfone\r\n\xef\xbb\xbftwo", [b"one", b"\xef\xbb\xbftwo"]),
-        (b"\xff\xfe\n", [b"\xff\xfe"]),
-        (b"\xff\xfe\x00\x01\nab\n", [b"\xff\xfe\x00\x01", b"ab"]),
+        (b"\xef\xbb\xbf", []),
+        (b"\xef\xbb\xbfone", [b"one"]),
+        (b"one\n\xff\xfe\r\r\ntwo\r", [b"one", b"\xff\xfe\r", b"two\r"]),
         (b"K\xfcche.txt\n", [b"K\xfcche.txt"]),
         (b"\x01\xfc\r\n\x81\r\n", [b"\x01\xfc", b"\x81"]),
-        (b"K\xfcche 21 \xb0C", ["Küche 21 °C".encode()]),
+        (b"K\xfcche 21 \xb0C", [b"K\xfcche 21 \xb0C"]),
         (b"\xfc\xe9a", [b"\xfc\xe9a"]),
         (b"one\nK\xfcche", [b"one", b"K\xfcche"]),
         (b"a\r\0\n\0b\n", [b"a\r\0", b"\0b"]),
-        ("\ufeffKüche".encode("utf-16-le"), ["Küche".encode()]),
-        ("\ufeffKüche\ntwo".encode("utf-16-le"), ["Küche".encode(), b"two"]),
-        ("\ufeffKüche\ntwo\n".encode("utf-16-be"), ["Küche".encode(), b"two"]),
         (b"x" * 200_000 + b"\ny\n", [b"x" * 200_000, b"y"]),
     ],
 )
@@ -38,19 +37,30 @@ async def test_lines_of_a_file(tmp_path: Path, data: bytes, lines: list[bytes]) 
         assert [line async for line in lines_from(file)] == lines
 
 
-@pytest.mark.parametrize("chunk_size", [1, 3, 1000])
-@pytest.mark.parametrize("end", ["", "\r\n"])
-@pytest.mark.parametrize(
-    ("encoding", "bom"),
-    [("utf-8", True), ("utf-16-le", True), ("utf-16-le", False), ("utf-16-be", True), ("cp1252", False)],
-)
-async def test_text_from_windows_becomes_utf_8(tmp_path, monkeypatch, encoding, bom, end, chunk_size):
-    lines = ["Küche 21 °C", "", "5 €\tcafé"] + (["上 🐦"] if encoding != "cp1252" else [])
-    data = (("\ufeff" if bom else "") + "\r\n".join(lines) + end).encode(encoding)
-    chunks = [data[start : start + chunk_size] for start in range(0, len(data), chunk_size)]
-    monkeypatch.setattr("covey.tools.input._chunks", lambda source: iter(chunks))
-    with (tmp_path / "input").open("w+") as file:
-        assert [line.decode() async for line in lines_from(file)] == lines
+@pytest.fixture(params=[1, 3, 1000], ids="chunks of {}".format)
+def read(request, tmp_path, monkeypatch):
+    async def read(data):
+        chunks = [data[start : start + request.param] for start in range(0, len(data), request.param)]
+        monkeypatch.setattr("covey.tools.input._chunks", lambda source: iter(chunks))
+        with (tmp_path / "input").open("w+") as file:
+            return [line async for line in lines_from(file)]
+
+    return read
+
+
+@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"])
+@pytest.mark.parametrize("end", [b"\n", b"\r\n"])
+async def test_the_bytes_of_a_line_are_unchanged(read, mark, end):
+    generator = random.Random(1)
+    lines = [generator.randbytes(size).translate(None, b"\r\n") for size in range(20, 0, -1)]
+    assert await read(mark + end.join(lines)) == lines
+
+
+@pytest.mark.parametrize("text", ["\ufeffKüche", "\ufeffKüche\r\ntwo\r\n"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+async def test_utf_16_is_refused_by_name(read, text, encoding):
+    with pytest.raises(InvalidValue, match="UTF-16"):
+        await read(text.encode(encoding))
 
 
 async def test_lines_of_a_pipe_come_as_they_are_written() -> None:
