@@ -62,9 +62,10 @@ async def http(loopback):
 
 
 @pytest.mark.integration
-async def test_shells_publish_read_follow_and_forget(http):
+@pytest.mark.parametrize("method", ["PUT", "POST"])
+async def test_shells_publish_read_follow_and_forget(http, method):
     async with http() as (session, _, _):
-        async with session.put("/topics/temp/kitchen?keep=1", data="21.5") as answer:
+        async with session.request(method, "/topics/temp/kitchen?keep=1", data="21.5") as answer:
             assert answer.status == 200
         async with session.get("/topics/temp/kitchen") as answer:
             assert float(await answer.text()) == 21.5
