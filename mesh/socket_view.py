@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
@@ -52,12 +53,23 @@ class SocketView:
         return NodeState.DEAD if node in self._dead else NodeState.UNKNOWN
 
     def host_of(self, node: bytes) -> str:
-        """Return a node's current address; empty if it is not a peer, or only TIPC reaches it."""
+        """Return a node's current address; empty if it is not a peer, or was only seen over TIPC."""
         runtime = self._node._runtime
         if runtime is not None and node == self.own:
             return next(iter(runtime.ports.addresses), "127.0.0.1")
+        return next(self._hosts_of(node), "")
+
+    def _hosts_of(self, node: bytes) -> Iterator[str]:
+        """Yield a peer's addresses, beginning with the one in use."""
+        runtime = self._node._runtime
         peer = self._whereabouts(node)
-        return "" if peer is None else _host_in(peer.endpoints[0])
+        if runtime is None or peer is None:
+            return
+        endpoints = peer.endpoints
+        # A peer stays on TIPC when IP begins to work, and only the directory learns of its address.
+        if not _host_in(endpoints[0]) and (record := runtime.directory.directory.get(UUID(bytes=node))):
+            endpoints = (*(known.endpoint for known in reversed(record.endpoints)), *endpoints)
+        yield from filter(None, map(_host_in, endpoints))
 
     def nodes_at(self, host: str) -> list[bytes]:
         """Return the peers at an address without a zone."""
@@ -66,15 +78,13 @@ class SocketView:
         return [uuid.bytes for uuid in known if self._is_at(uuid.bytes, host)]
 
     def _is_at(self, node: bytes, host: str) -> bool:
-        peer = self._whereabouts(node)
-        endpoints = () if peer is None else peer.endpoints
-        return any(_host_in(endpoint).partition("%")[0] == host for endpoint in endpoints)
+        return any(address.partition("%")[0] == host for address in self._hosts_of(node))
 
     def likely_obstacle(self, node: bytes) -> str:
         """Return the likely reason why the port of a peer's socket is unreachable, and what to do."""
         peer = self._whereabouts(node)
         if peer is not None and not _host_in(peer.endpoints[0]):
-            return "only TIPC reaches its node, and mesh:// sockets need TCP"
+            return "its node is connected over TIPC, but mesh:// sockets wait until IP reaches it too"
         if peer is not None and not peer.is_direct:
             return (
                 "its machine is probably behind NAT or a firewall, and mesh:// sockets are not relayed; "

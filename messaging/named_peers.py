@@ -30,6 +30,8 @@ _CONNECT_TIMEOUT = 5.0
 """The default limit on one attempt, in seconds. The system would keep trying a former address for minutes."""
 _WARN_AFTER = 3.0
 """Seconds for which attempts must keep failing, although the peer's node is alive, before a warning."""
+_ADDRESS_POLL_INTERVAL = 1.0
+"""Seconds between checks for the address of a node that only TIPC has reached so far."""
 _TOKEN_SIZE = 16
 _SOCKET_GONE = "the bound socket is gone"
 _TAKEN_OVER = "the peer is connected again under the routing id that the program has assigned"
@@ -76,6 +78,7 @@ class NamedPeers:
         self._backing_off: dict[str, asyncio.TimerHandle] = {}
         self._retry_delays: dict[str, float] = {}
         self._stop_following: Callable[[], None] = lambda: None
+        self._address_poll: asyncio.TimerHandle | None = None
         self._is_scheduled = False
 
     async def follow(self, service: NameService, node: object) -> None:
@@ -103,12 +106,23 @@ class NamedPeers:
         self._hosts = {target.key: self.host_of(target) for target in compatible}
         self._bound = {target.key: target for target in compatible if self._hosts[target.key]}
         self._failing_since = {key: at for key, at in self._failing_since.items() if key in self._bound}
+        self._stop_address_poll()
+        if len(self._bound) < len(self._hosts):
+            self._address_poll = self._loop.call_later(_ADDRESS_POLL_INTERVAL, self._poll_addresses, bound)
         for target in compatible:
             lacks_tcp = target.key not in self._bound and target.mesh.state_of(target.node) is NodeState.ALIVE
             if lacks_tcp:
                 self._warn_once(target, f"port {target.port}", target.mesh.likely_obstacle(target.node))
         self.connections.recheck()
         self.schedule_assignment()
+
+    def _poll_addresses(self, bound: Sequence[BoundSocket]) -> None:
+        if self.dialers:
+            self._found(bound)
+
+    def _stop_address_poll(self) -> None:
+        if self._address_poll is not None:
+            self._address_poll.cancel()
 
     def host_of(self, target: BoundSocket) -> str:
         """Return the current address of a bound socket, or else the last known one."""
@@ -259,6 +273,7 @@ class NamedPeers:
         self.dialers.pop(dialer.pipe, None)
         if not self.dialers:
             self._stop_following()
+            self._stop_address_poll()
             for timer in self._backing_off.values():
                 timer.cancel()
             self._backing_off.clear()
