@@ -69,7 +69,7 @@ class Broadcaster(AddressedSender):
             pipe.write_many(part, has_large=has_large)
             sent += len(part)
         if sent < len(run):
-            self.count_dropped(pipe, len(run) - sent, "the receiver's queue is full")
+            self._connections.count_overflow(pipe, len(run) - sent)
 
 
 class RoutedSender(AddressedSender):

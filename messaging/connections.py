@@ -10,20 +10,30 @@ set, it is in `pipes` from the start, so that messages can be queued in it.
 
 from __future__ import annotations
 
+import asyncio
 import socket as system
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Protocol, cast
 
 from msgspec.structs import replace
 
 from covey import timers
 from covey.errors import CoveyError, HandshakeFailed, SocketClosed
+from covey.logs import get_logger
 from covey.security.mechanism import Security
 from covey.security.null import Null
 from covey.transports.authentication import HandlerPolicy, with_authenticator
 from covey.transports.connector import Backoff, Connector, jitter
-from covey.transports.link import AppearedReport, LinkReport, LinkSettings, LostReport, MalformedReport
+from covey.transports.link import (
+    AppearedReport,
+    DiscardedReport,
+    LinkReport,
+    LinkSettings,
+    LostReport,
+    MalformedReport,
+)
 from covey.transports.memory import shared_buffer
 from covey.transports.stream import StreamLink
 from covey.transports.transport import Dialer, StreamTransport
@@ -49,6 +59,10 @@ _STOP_AFTER_DISCONNECT = 4
 
 _NOT_PERMITTED = "the mesh no longer permits this connection"
 _CLOSED = "the socket was closed"
+_RATE_WARNING_INTERVAL = 60.0
+"""Minimum number of seconds between warnings about messages that exceed the option `rate`."""
+
+_log = get_logger(__name__)
 
 
 class PathWatch(Protocol):
@@ -113,6 +127,7 @@ class Connections:
         self._zap_policy = HandlerPolicy()
         self.dropped = 0
         self.missed = 0
+        self._next_rate_warning_at = -inf
         self._handshakes_failed = 0
         self._lost_packets = 0
         self._malformed = 0
@@ -176,6 +191,15 @@ class Connections:
             return False
         self.monitor.emit(socket_events.Retried(pipe.endpoint, str(error), delay))
         return True
+
+    def redial(self, endpoint: str) -> list[Pipe]:
+        """Retry the connections to a stream endpoint now, and return their pipes."""
+        waiting = []
+        for pipe, dialer in self.dialers.items():
+            if isinstance(dialer, Connector) and dialer.endpoint == endpoint and pipe.link is None:
+                dialer.retry_now()
+                waiting.append(pipe)
+        return waiting
 
     def _connected(self, pipe: Pipe, transport: StreamTransport, sock: system.socket) -> None:
         address = transport.peer_address(sock)
@@ -362,6 +386,10 @@ class Connections:
         elif isinstance(report, MalformedReport):
             self._malformed += report.count
             self.monitor.emit(socket_events.Malformed(endpoint, report.count))
+        elif isinstance(report, DiscardedReport):
+            pipe = next((pipe for pipe in (*self.pipes, *self.leaving) if pipe.endpoint == endpoint), None)
+            if pipe is not None:
+                self.count_dropped(pipe, report.count, report.reason)
         elif isinstance(report, AppearedReport):
             self.monitor.emit(socket_events.SenderAppeared(endpoint, report.sender))
         else:
@@ -405,6 +433,12 @@ class Connections:
     def close_gracefully(self, pipe: Pipe, reason: str, linger: int) -> None:
         """Detach a pipe from the socket, and keep sending its queued messages for at most `linger` milliseconds."""
         dialer = self.dialers.get(pipe)
+        if linger >= 0 and _is_owed_to_own_process(pipe):
+            # Without a dialer, the wait ends when the receiver closes.
+            if dialer is not None:
+                dialer.stop()
+            dialer = None
+            linger = -1
         can_still_send = pipe.link is not None or (dialer is not None and pipe.unsent)
         if linger == 0 or not can_still_send:
             self.forget(pipe, reason)
@@ -464,13 +498,24 @@ class Connections:
             self.socket.pipe_detached(pipe)
 
     async def close_all_gracefully(self, linger: int) -> None:
-        """Detach every pipe and wait until all messages are sent, or until a positive `linger` (ms) expires."""
+        """Detach every pipe and wait until all messages are sent, or until `linger` (ms) expires."""
         for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # Some are in both.
             self.close_gracefully(pipe, _CLOSED, linger)
-        with suppress(TimeoutError, SocketClosed):  # Another call has closed it in the meantime.
-            async with timers.timeout(linger / 1000 if linger > 0 else None):
-                while self.leaving:
-                    await self.changed.wait()
+        with suppress(SocketClosed):  # Another call has closed it in the meantime.
+            with suppress(TimeoutError):
+                async with timers.timeout(linger / 1000 if linger >= 0 else None):
+                    while self.leaving:
+                        await self.changed.wait()
+            for pipe, dialer in [*self.leaving.items()]:
+                if dialer is not None or not _is_owed_to_own_process(pipe):
+                    self.forget(pipe, _CLOSED)
+            while self.leaving:
+                await self.changed.wait()
+
+    @property
+    def owes_own_process(self) -> bool:
+        """Whether a pipe has messages that are sent whatever `linger` is."""
+        return any(map(_is_owed_to_own_process, [*self.pipes, *self.leaving]))
 
     def close_all(self) -> None:
         """Close every connection now."""
@@ -486,6 +531,23 @@ class Connections:
             pipe.missed += count
             self.dropped += count
             self.monitor.emit(socket_events.Dropped(pipe.endpoint, count, reason))
+
+    def count_overflow(self, pipe: Pipe, count: int) -> None:
+        """Count messages that a full queue has dropped. If the option `rate` limits that queue, name it."""
+        rate = self.socket.rate
+        has_rate = rate > 0 and pipe.endpoint.startswith(("epgm://", "pgm://"))
+        # A link that is still waiting for its interface has no counters.
+        if not has_rate or _group_statistics(pipe) is None:
+            self.count_dropped(pipe, count, "the receiver's queue is full")
+            return
+        reason = f"the publisher sends faster than its option rate allows ({rate} kbit/s)"
+        self.count_dropped(pipe, count, reason)
+        now = asyncio.get_running_loop().time()
+        if now >= self._next_rate_warning_at:
+            self._next_rate_warning_at = now + _RATE_WARNING_INTERVAL
+            _log.warning(
+                "%s drops messages: %s; raise rate, or set xpub_nodrop to wait", pipe.endpoint, reason
+            )
 
     def statistics(self) -> SocketStatistics:
         """Return a snapshot of the counters."""
@@ -503,6 +565,11 @@ class Connections:
             missed=self.missed,
             refused=self.handshakes.refused,
         )
+
+
+def _is_owed_to_own_process(pipe: Pipe) -> bool:
+    """Return whether a pipe holds messages for pyzmq's `inproc://`. In libzmq, the receiver would already have them."""
+    return pipe.endpoint.startswith("socketpair://") and pipe.link is not None and pipe.unsent > 0
 
 
 def _group_statistics(pipe: Pipe) -> object:

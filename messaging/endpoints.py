@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import socket as system
 from collections.abc import Awaitable, Callable, Sequence
-from errno import ENOENT
+from errno import EADDRINUSE, ENOENT
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from covey.errors import EndpointError, OptionError, SocketClosed
+from covey.errors import EndpointError, OptionError, ResourceError, SocketClosed
 from covey.security.mechanism import Security
-from covey.transports.link import LinkSettings
+from covey.system.sockets import use_interface
+from covey.transports.link import LinkOwner
 from covey.transports.listener import Listener
 from covey.transports.registry import group_transport, link_transport, name_service, stream_transport
 from covey.transports.transport import (
@@ -21,7 +22,6 @@ from covey.transports.transport import (
     GroupTransport,
     LinkTransport,
     ListeningSocket,
-    StreamOptions,
     StreamTransport,
 )
 
@@ -32,7 +32,6 @@ from .pipe import Pipe
 if TYPE_CHECKING:
     from covey.security.sealed_group import SealedGroup
     from covey.transports.names import BoundName, NameService
-    from covey.transports.sealed_group_link import SealedGroupLink
 
 _SEALED_GROUP = "GROUP"
 _UNBOUND = "the endpoint was unbound"
@@ -74,10 +73,11 @@ class Endpoints:
         self.bindings: dict[str, list[Binding]] = {}
         self._bound_as: dict[str, str] = {}
         """Maps each endpoint passed to `bind` to its resolved form."""
-        self._connecting_to_name = asyncio.Lock()
+        self._using_name = asyncio.Lock()
 
     async def bind(self, endpoint: str) -> str:
         """Listen on an endpoint, and return its resolved form."""
+        self._check_device(endpoint)
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
             self._bound_as[endpoint] = self._open_group(group, endpoint, for_bind=True)
@@ -86,7 +86,8 @@ class Endpoints:
         direct = link_transport(endpoint)
         names = name_service(endpoint)
         if names is not None:
-            bindings = await self._bind_to_name(names, endpoint)
+            async with self._using_name:
+                bindings = await self._bind_to_name(names, endpoint)
         elif direct is not None:
             bindings = await self._bind_directly(direct, endpoint)
         else:
@@ -106,6 +107,7 @@ class Endpoints:
 
         `security` overrides the socket's.
         """
+        self._check_device(endpoint)
         group = group_transport(endpoint, by_group=self._socket.by_group)
         if group is not None:
             self._open_group(group, endpoint, for_bind=False)
@@ -115,7 +117,7 @@ class Endpoints:
         if names is None:
             return await self._dial(endpoint, None, security)
         # A call for a name waits for the node, and a second one must find the pipe of the first.
-        async with self._connecting_to_name:
+        async with self._using_name:
             return await self._dial(endpoint, names, security)
 
     async def _dial(self, endpoint: str, names: NameService | None, security: Security | None) -> Pipe:
@@ -191,6 +193,10 @@ class Endpoints:
         for binding in [bound for bindings in self.bindings.values() for bound in bindings]:
             await binding.close()
 
+    def _check_device(self, endpoint: str) -> None:
+        if self._socket.bindtodevice and endpoint.startswith("tipc://"):
+            raise EndpointError(endpoint, "TIPC uses all of its bearers, so bindtodevice cannot limit it")
+
     # -- listening ----------------------------------------------------------------------------------------
 
     async def _listen(self, endpoint: str) -> list[Binding]:
@@ -209,11 +215,17 @@ class Endpoints:
         from .named_peers import prepare_to_accept
 
         canonical = names.check(endpoint, for_bind=True)
+        if canonical in self.bindings:
+            raise ResourceError(canonical, "this socket is already bound to that name", EADDRINUSE)
         offer = await names.offer(canonical, self._socket.socket_type, self._node, self._connections.recheck)
         prepare_to_accept(self._connections, canonical, offer)
         transport = stream_transport(offer.listening[0].endpoint)
         accept = self._acceptor(transport, canonical, offer.security, offer.listener_id)
-        return [_NamedBinding(canonical, offer, accept)]
+        try:
+            return [_NamedBinding(canonical, offer, accept)]
+        except ResourceError:
+            offer.withdraw()
+            raise
 
     def _acceptor(
         self, transport: StreamTransport, endpoint: str, security: Security | None, listener_id: bytes = b""
@@ -221,6 +233,7 @@ class Endpoints:
         """Return a function that starts accepting connections on listening sockets, with the current filter."""
         accept = self._connections.acceptor(transport, endpoint, security, listener_id)
         accept_filter = self._socket.accept_filter
+        device = self._socket.bindtodevice
 
         def failed(error: OSError) -> None:
             self._connections.monitor.emit(socket_events.AcceptFailed(endpoint, str(error)))
@@ -232,7 +245,12 @@ class Endpoints:
             sock.close()
             return False
 
-        return lambda listening: [Listener(sock, accepted, failed) for sock in listening]
+        def start(listening: Sequence[ListeningSocket]) -> list[Listener]:
+            if device and listening[0].endpoint.startswith("tcp://"):
+                _limit_to_device(listening, device)
+            return [Listener(sock, accepted, failed) for sock in listening]
+
+        return start
 
     # -- multicast ----------------------------------------------------------------------------------------
 
@@ -247,6 +265,11 @@ class Endpoints:
         is_sealed = mechanism == _SEALED_GROUP and self._socket.by_group
         if mechanism != "NULL" and not is_sealed:
             raise EndpointError(endpoint, f"multicast has no handshake, so {mechanism} cannot protect it")
+        security = self._connections.security
+        if self._socket.zap_domain or (security is not None and security.authenticator is not None):
+            raise EndpointError(
+                endpoint, "multicast has no handshake, so an authenticator or zap_domain cannot guard it"
+            )
         canonical = transport.check(endpoint, self._socket.socket_type, for_bind=for_bind)
         if self._group_pipe(canonical) is not None:
             return canonical  # A second link would repeat every message.
@@ -255,7 +278,12 @@ class Endpoints:
         self._connections.dialers[pipe] = dialer
         settings = self._connections.link_settings()
         options = self._socket.stream_options()
-        owner = self._sealed(canonical, settings, options, pipe) if is_sealed else pipe
+        owner: LinkOwner = pipe
+        if is_sealed:
+            from covey.transports.sealed_group_link import record_options, sealed_owner
+
+            owner = sealed_owner(canonical, cast("SealedGroup", security), settings, options, pipe)
+            options = record_options(options)
         try:
             link = transport.open(canonical, settings, options, owner, for_bind=for_bind)
         except BaseException:
@@ -272,14 +300,6 @@ class Endpoints:
             raise EndpointError(
                 endpoint, "a sealed group protects only multicast; use NOISE or CURVE for connections"
             )
-
-    def _sealed(
-        self, endpoint: str, settings: LinkSettings, options: StreamOptions, pipe: Pipe
-    ) -> SealedGroupLink:
-        from covey.transports.sealed_group_link import sealed_owner
-
-        group = cast("SealedGroup", self._connections.security)
-        return sealed_owner(endpoint, group, settings, options, pipe)
 
     def _group_pipe(self, endpoint: str) -> Pipe | None:
         """Return the pipe of a multicast endpoint, whether `bind` or `connect` has opened it."""
@@ -300,6 +320,17 @@ class Endpoints:
         linger = self._socket.linger if may_have_work else 0
         self._connections.close_gracefully(pipe, "closed on request", linger)
         return True
+
+
+def _limit_to_device(listening: Sequence[ListeningSocket], device: str) -> None:
+    """Apply `bindtodevice`, also to sockets that a node or `use_fd` has supplied. On failure, close them all."""
+    try:
+        for one in listening:
+            use_interface(one.sock, device)
+    except OSError as error:
+        for one in listening:
+            one.sock.close()
+        raise ResourceError.of(f"bindtodevice {device!r}", error) from error
 
 
 class _NamedBinding:

@@ -20,7 +20,7 @@ from typing import Any, Protocol, cast
 
 from covey.errors import MessageTooLarge
 from covey.security.mechanism import Security
-from covey.transports.link import Link, Message, message_size
+from covey.transports.link import Link, Message, message_size, total_size
 from covey.transports.stream import StreamLink
 from covey.transports.zmtp.events import PeerProperties
 from covey.values import Value
@@ -486,6 +486,8 @@ class Pipe:
             return
         self.received += len(messages)
         entries = self.host.pipe_received(self, messages)
+        if self.properties is not None and self.properties.everybody:
+            link.received += total_size(entries)  # Other receivers' topics must not count towards the limit.
         if self.tags_messages:
             entries = [Tagged(entry, self.properties) for entry in entries]
         if entries:

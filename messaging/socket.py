@@ -171,12 +171,16 @@ class Socket(SocketType):
         """Count and report messages that will never arrive."""
         self._connections.count_dropped(pipe, count, reason)
 
+    def redial(self, endpoint: str) -> list[Pipe]:
+        """Retry the connections to a stream endpoint without waiting for `reconnect_ivl`, and return their pipes."""
+        return self._connections.redial(endpoint)
+
     # -- for socket types ---------------------------------------------------------------------------------
 
     def offer(self, pipe: Pipe, message: Message) -> None:
         """Write a message to one of several receivers; drop it if the queue is full or the message is too large."""
         if pipe.full:
-            self._connections.count_dropped(pipe, 1, "the receiver's queue is full")
+            self._connections.count_overflow(pipe, 1)
             return
         try:
             pipe.write(message)
@@ -319,7 +323,7 @@ class Socket(SocketType):
             limit = 0  # Nothing can be sent in an event loop that is not running.
         try:
             await self._endpoints.stop_listening()
-            if limit != 0:
+            if limit != 0 or self._connections.owes_own_process:
                 await self._linger(limit)
         finally:
             abandoned = self._close_now()

@@ -83,7 +83,7 @@ class SocketOptions(OptionHolder):
     routing_id = Option(b"", "The name by which a ROUTER addresses this socket.", number=5, high=255)
     maxmsgsize = Option(
         -1,
-        "Largest frame to accept; a larger one closes the connection. -1 for no limit.",
+        "Largest frame to accept; -1 for no limit. A larger one closes the connection; UDP and multicast discard it.",
         unit="bytes",
         number=22,
         low=-1,
@@ -124,7 +124,13 @@ class SocketOptions(OptionHolder):
         100, "Maximum number of connections that the OS queues until they are accepted.", number=19, low=1
     )
     sndbuf = Option(-1, "The kernel's send buffer; -1 for its default.", unit="bytes", number=11, low=-1)
-    rcvbuf = Option(-1, "The kernel's receive buffer; -1 for its default.", unit="bytes", number=12, low=-1)
+    rcvbuf = Option(
+        -1,
+        "The kernel's receive buffer; -1 for its default, or for 4 MiB with UDP and PGM.",
+        unit="bytes",
+        number=12,
+        low=-1,
+    )
     ipv6 = Option(False, "Wildcards and host names include IPv6 addresses.", number=42)
     connect_timeout = Option(
         0, "How long one connection attempt may take; 0 for the system's limit.", unit="ms", number=79, low=0
@@ -143,7 +149,12 @@ class SocketOptions(OptionHolder):
         0, "How long sent data may stay unacknowledged; 0 for the OS default.", unit="ms", number=80, low=0
     )
     tos = Option(0, "Type of service (IPv4) or traffic class (IPv6).", number=57, low=0, high=255)
-    bindtodevice = Option("", "Name of the network interface to use; empty for all.", number=92, high=15)
+    bindtodevice = Option(
+        "",
+        "Name of the only network interface to use; empty for all. tipc:// refuses it.",
+        number=92,
+        high=15,
+    )
     socks_proxy = Option("", "SOCKS5 proxy for tcp connections, as host:port.", number=68)
     socks_username = Option("", "User name for the proxy.", number=99, high=255)
     socks_password = Option("", "Password for the proxy.", number=100, high=255)
@@ -166,7 +177,7 @@ class SocketOptions(OptionHolder):
     multicast_loop = Option(True, "Receivers on the sending host also get multicast packets.", number=96)
     multicast_maxtpdu = Option(1500, "Largest multicast packet.", unit="bytes", number=84, low=68)
     rate = Option(
-        100,
+        10_000,
         "PGM rate limit; -1 to let the slowest receiver set the pace (only covey's report their speed).",
         unit="kbit/s",
         number=8,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import subprocess
 import sys
@@ -296,3 +297,14 @@ async def test_an_open_mesh_uses_the_security_of_the_socket_and_of_the_call(mesh
         await push.connect("mesh://jobs", security=covey.PlainClient("ann", "word"))
         await push.send(b"job")
         assert (await pull.recv_message()).user_id == "ann"
+
+
+async def test_a_socket_cannot_bind_one_name_twice():
+    async with covey.Node(secret=covey.Secret.generate()) as node, covey.Pub(node=node) as pub:
+        results = await asyncio.gather(
+            pub.bind("mesh://news"), pub.bind("mesh://news"), return_exceptions=True
+        )
+        assert results[0] == "mesh://news"
+        assert results[1].errno == errno.EADDRINUSE
+        await pub.unbind("mesh://news")
+        await pub.bind("mesh://news")

@@ -127,6 +127,12 @@ class Connector:
             return
         self._timer = asyncio.get_running_loop().call_later(delay, self.start)
 
+    def retry_now(self) -> None:
+        """End the delay before the next attempt, if one is running."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self.start()
+
     def stop(self) -> None:
         """Stop connecting."""
         self._stopped = True

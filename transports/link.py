@@ -18,6 +18,7 @@ from .zmtp.events import PeerProperties
 from .zmtp.frames import Message
 
 __all__ = [
+    "DiscardedReport",
     "Link",
     "LinkOwner",
     "LinkReport",
@@ -29,6 +30,7 @@ __all__ = [
     "AppearedReport",
     "VanishedReport",
     "message_size",
+    "total_size",
 ]
 
 
@@ -42,9 +44,16 @@ class LostReport(Value):
 
 
 class MalformedReport(Value):
-    """Datagrams that were malformed."""
+    """Datagrams that were malformed, or larger than `maxmsgsize`."""
 
     count: int
+
+
+class DiscardedReport(Value):
+    """Messages that a link has taken from the outbox, but could not send."""
+
+    count: int
+    reason: str
 
 
 class AppearedReport(Value):
@@ -60,7 +69,7 @@ class VanishedReport(Value):
     reason: str
 
 
-LinkReport = LostReport | MalformedReport | AppearedReport | VanishedReport
+LinkReport = LostReport | MalformedReport | DiscardedReport | AppearedReport | VanishedReport
 LinkReporter = Callable[[str, LinkReport], None]
 """Called with the endpoint and the report."""
 
@@ -68,6 +77,12 @@ LinkReporter = Callable[[str, LinkReport], None]
 def message_size(message: Message) -> int:
     """Return the size of a message in bytes."""
     return len(message) if isinstance(message, bytes) else sum(map(len, message))
+
+
+def total_size(messages: list[Message]) -> int:
+    """Return the size of many messages in bytes."""
+    has_single_frames = set(map(type, messages)) == {bytes}
+    return sum(map(len if has_single_frames else message_size, messages))
 
 
 class LinkSettings(Value):
@@ -87,7 +102,7 @@ class Link(Protocol):
     """One connection, from the owner's side."""
 
     received: int
-    """Total bytes received. Always 0 on datagram links, whose queues are limited by count only."""
+    """Total bytes received. On a datagram link, the owner counts those of the messages that it keeps."""
 
     @property
     def in_flight(self) -> int:

@@ -8,6 +8,7 @@ byte-identical, and the transports need no encryption code.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from typing import cast
 
@@ -28,6 +29,8 @@ _MAX_RECORD_SIZE = 16 * 1024
 """Maximum size of the messages batched into one record if the transport fragments. A larger message is sealed alone."""
 _IP_UDP_HEADER_SIZE = 48
 """Size of the IPv6 and UDP headers."""
+_MAX_DATAGRAM_SIZE = 65_535
+"""More than any batch of messages, and than the overhead of a record with one."""
 _MAX_QUEUED_RECORDS = 64
 """Maximum number of records queued for the transport; further messages stay in the owner's queue."""
 
@@ -50,17 +53,24 @@ class SealedGroupLink:
         group: holds the keys for sealing and opening.
         owner: the pipe that sends and receives through this link.
         datagram: largest datagram that is sent in one piece, in bytes; 0 if the transport fragments messages.
-        report: called for records that fail authentication.
+        report: called for records that fail authentication, and for messages that are too large.
+        max_size: the largest message to accept, in bytes.
     """
 
     received = 0
 
     def __init__(
-        self, group: SealedGroup, owner: LinkOwner, datagram: int, report: LinkReporter | None = None
+        self,
+        group: SealedGroup,
+        owner: LinkOwner,
+        datagram: int,
+        report: LinkReporter | None = None,
+        max_size: int = sys.maxsize,
     ) -> None:
         self._group = group
         self._owner = owner
         self._report = report
+        self._max_size = max_size
         self._loop = asyncio.get_running_loop()
         self._inner: GroupLink | None = None
         extra = OVERHEAD + 1 + (SIGNATURE_SIZE if group.sender.may_sign else 0)
@@ -93,8 +103,14 @@ class SealedGroupLink:
         self._report_refused(before)
         if self._group.receiver.waits and self._timer is None:
             self._timer = self._loop.call_later(0.5, self._expire_pending)
-        if opened:
-            self._owner.link_messages(self, opened)
+        self._deliver(opened)
+
+    def _deliver(self, messages: list[Message]) -> None:
+        accepted = [message for message in messages if len(cast("bytes", message[1])) <= self._max_size]
+        if len(accepted) < len(messages) and self._report is not None:
+            self._report(self.address, MalformedReport(len(messages) - len(accepted)))
+        if accepted:
+            self._owner.link_messages(self, accepted)
 
     def link_missed(self, count: int) -> None:
         """Do nothing: multicast has no such reports."""
@@ -115,9 +131,7 @@ class SealedGroupLink:
         self._owner.link_closed(self, error)
 
     def _on_keys(self) -> None:
-        messages = cast("list[Message]", self._group.receiver.retry(self._loop.time()))
-        if messages:
-            self._owner.link_messages(self, messages)
+        self._deliver(cast("list[Message]", self._group.receiver.retry(self._loop.time())))
 
     def _expire_pending(self) -> None:
         self._timer = None
@@ -235,7 +249,14 @@ def sealed_owner(
     """Wrap `owner`, so that its messages to and from a multicast endpoint are encrypted with `group`."""
     is_fragmented = not endpoint.startswith("udp://")
     datagram = 0 if is_fragmented else max(options.multicast_maxtpdu - _IP_UDP_HEADER_SIZE, 0)
-    return SealedGroupLink(group, owner, datagram, settings.report)
+    return SealedGroupLink(group, owner, datagram, settings.report, options.max_frame_size)
+
+
+def record_options(options: StreamOptions) -> StreamOptions:
+    """Return the options of the underlying link, whose `maxmsgsize` must admit records of several messages."""
+    if options.maxmsgsize < 0:
+        return options
+    return replace(options, maxmsgsize=options.maxmsgsize + _MAX_DATAGRAM_SIZE)
 
 
 def _noop() -> None:

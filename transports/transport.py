@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from collections.abc import Callable
 from typing import Protocol
 
@@ -38,7 +39,7 @@ class StreamOptions(Value):
     multicast_hops: int = 1
     multicast_loop: bool = True
     multicast_maxtpdu: int = 1500
-    rate: int = 100
+    rate: int = 10_000
     """kbit/s, -1 for no limit."""
     recovery_ivl: int = 10_000
     """Milliseconds."""
@@ -49,6 +50,11 @@ class StreamOptions(Value):
     join_history: bool = False
     is_lossless: Callable[[], bool] | None = None
     """Returns whether the sender currently keeps every message, instead of dropping some when its queue is full."""
+
+    @property
+    def max_frame_size(self) -> int:
+        """`maxmsgsize`, with a huge number for no limit."""
+        return self.maxmsgsize if self.maxmsgsize >= 0 else sys.maxsize
 
 
 class ListeningSocket(Value):

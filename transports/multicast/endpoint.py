@@ -9,6 +9,8 @@ from __future__ import annotations
 import ipaddress
 import socket
 
+from msgspec.structs import replace
+
 from covey.endpoint import parse_number, split_endpoint
 from covey.errors import EndpointError
 from covey.system.interface import Flag, Interface
@@ -129,16 +131,34 @@ class MulticastEndpoint(Value):
         return ipaddress.ip_address(self.address.send_group).packed
 
 
-def resolve_endpoint(endpoint: str) -> MulticastEndpoint:
-    """Parse an endpoint and find its interface. Raises EndpointError if it is malformed, or no interface matches."""
+def resolve_endpoint(endpoint: str, device: str = "") -> MulticastEndpoint:
+    """Parse a PGM endpoint and find its interface, which must be `device` unless that is empty.
+
+    Raises:
+        EndpointError: it is malformed, or no interface matches.
+    """
     scheme, _ = split_endpoint(endpoint)
     if scheme not in SCHEMES:
         raise EndpointError(endpoint, "PGM endpoints look like epgm://INTERFACE;GROUP:PORT or pgm://...")
     address = parse_multicast(endpoint)
-    interface = resolve_interface(endpoint, address.interface, address.send_group, address.port)
-    if not interface.has(Flag.UP):
-        raise InterfaceNotReady(endpoint, f"interface {interface.name!r} is down")
-    return MulticastEndpoint(f"{scheme}://{address}", address, interface, scheme == "pgm")
+    found = resolve_address(endpoint, address, device)
+    if not found.interface.has(Flag.UP):
+        raise InterfaceNotReady(endpoint, f"interface {found.interface.name!r} is down")
+    return replace(found, text=f"{scheme}://{address}", raw=scheme == "pgm")
+
+
+def resolve_address(endpoint: str, address: MulticastAddress, device: str) -> MulticastEndpoint:
+    """Return the endpoint of a UDP group on its interface; `device` is the option `bindtodevice`.
+
+    Raises:
+        EndpointError: no interface matches, or the address names another one than `device`.
+    """
+    interface = resolve_interface(endpoint, address.interface or device, address.send_group, address.port)
+    if device and interface.name != device:
+        raise EndpointError(endpoint, f"it uses {interface.name}, but the option bindtodevice is {device!r}")
+    # With the device as its name, the endpoint never moves to another interface during an outage.
+    pinned = replace(address, interface=device or address.interface)
+    return MulticastEndpoint(endpoint, pinned, interface, raw=False)
 
 
 def group_endpoint(interface: Interface, group: str, port: int) -> MulticastEndpoint:

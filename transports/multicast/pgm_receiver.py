@@ -19,6 +19,7 @@ from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import LinkOwner
 from covey.transports.memory import keep_freed_memory
 from covey.transports.pgm.events import Delivered, Event, ReceiverStatistics
+from covey.transports.pgm.loss_detector import PAUSED
 from covey.transports.pgm.receiver import PgmReceiver
 from covey.transports.transport import StreamOptions
 
@@ -71,8 +72,9 @@ class DatagramBatch:
 
 _MAX_READS_PER_ITERATION: Final = 256
 _MAX_BYTES_PER_ITERATION: Final = 1 << 20
-_KEEP_ALIVE_INTERVAL: Final = 1.0
-"""Seconds between the signs of life of a receiver that has paused reading, so that a closing sender waits for it."""
+_KEEP_ALIVE_INTERVAL: Final = 0.4
+"""Seconds between the signs of life of a receiver that has paused reading, so that a lossless or closing sender waits
+for it. Two in a row may be lost within the sender's timeout."""
 
 
 class PgmReceiverLink(BaseGroupLink):
@@ -104,6 +106,7 @@ class PgmReceiverLink(BaseGroupLink):
         )
         self._timer = EarliestTimer(self._process)
         self._keep_alive: asyncio.TimerHandle | None = None
+        self._is_paused = False
         self._strips_ip = endpoint.raw and not endpoint.address.is_ipv6
         self._lag = 0.0
         """Age of the last datagram read while a backlog remains; 0.0 once the socket is drained."""
@@ -123,24 +126,25 @@ class PgmReceiverLink(BaseGroupLink):
 
     def pause_reading(self) -> None:
         """Leave packets in the kernel's buffer, which applies backpressure to covey's senders."""
+        self._is_paused = True
         self._receiver.pause()
         if self._keep_alive is None and not self._closed:
             self._keep_alive = self._loop.call_later(_KEEP_ALIVE_INTERVAL, self._send_keep_alive)
 
     def resume_reading(self) -> None:
-        """Resume reading."""
+        """Resume reading. A pending keep-alive is still sent, as a series of short pauses may cause no report."""
+        self._is_paused = False
+        if self._lag == PAUSED:
+            self._lag = 0.0
         self._receiver.resume()
-        self._stop_keep_alive()
 
     def _send_keep_alive(self) -> None:
-        self._keep_alive = self._loop.call_later(_KEEP_ALIVE_INTERVAL, self._send_keep_alive)
+        self._keep_alive = None
+        if self._is_paused:
+            self._lag = PAUSED
+            self._keep_alive = self._loop.call_later(_KEEP_ALIVE_INTERVAL, self._send_keep_alive)
         self._core.keep_alive()
         self._upstream.send(self._core.datagrams_to_send())
-
-    def _stop_keep_alive(self) -> None:
-        if self._keep_alive is not None:
-            self._keep_alive.cancel()
-            self._keep_alive = None
 
     def close(self) -> None:
         """Tell senders not to wait for this receiver, and close."""
@@ -152,7 +156,8 @@ class PgmReceiverLink(BaseGroupLink):
         self._receiver.close()
         self._upstream.close()
         self._timer.cancel()
-        self._stop_keep_alive()
+        if self._keep_alive is not None:
+            self._keep_alive.cancel()
 
     def statistics(self) -> ReceiverStatistics:
         """Return a snapshot of the counters."""

@@ -260,14 +260,13 @@ class PgmSenderLink(BaseGroupLink):
 
     def _warn_of_stalled_receiver(self) -> None:
         """Tell a publisher that is meant to lose nothing that a receiver no longer sets its pace."""
-        is_lossless = self._options.is_lossless
         now = self._loop.time()
-        if is_lossless is None or not is_lossless() or now < self._next_warning_at:
+        if not self._core.is_lossless or now < self._next_warning_at:
             return
         self._next_warning_at = now + _WARNING_INTERVAL
         _log.warning(
-            "%s: stopped waiting for a receiver that is too slow or unreachable, so it may lose messages; "
-            "if it is slow, raise its rcvhwm to hold the whole backlog, or lower this publisher's rate",
+            "%s: stopped waiting for a receiver that no longer answers, so it may lose messages; "
+            "it is stopped or unreachable, or its program blocks the event loop",
             self.endpoint.text,
         )
 
@@ -278,6 +277,7 @@ class PgmSenderLink(BaseGroupLink):
         core = self._core
         group = self._group
         now = self._loop.time()
+        core.is_lossless = self._options.is_lossless is not None and self._options.is_lossless()
         core.waits_for_receivers = self._must_wait_for_receivers()
         for _ in range(_MAX_CALLS_PER_ITERATION):
             out = core.next_datagrams(now)
@@ -300,7 +300,7 @@ class PgmSenderLink(BaseGroupLink):
         """
         options = self._options
         has_fixed_rate = options.rate > 0
-        return not has_fixed_rate or options.is_lossless is None or options.is_lossless()
+        return not has_fixed_rate or options.is_lossless is None or self._core.is_lossless
 
     def _notify_owner(self) -> None:
         """Notify the owner when there is room for more messages, or when none remain in flight."""

@@ -29,7 +29,7 @@ IP_PROTOCOL_PGM: Final = 113
 _MIN_IP_HEADER_SIZE: Final = 20
 _ALL_HOSTS_IPV4: Final = "224.0.0.1"
 _ALL_HOSTS_IPV6: Final = "ff02::1"
-_WANTED_RECEIVE_BUFFER: Final = 4 * 1024 * 1024
+_DEFAULT_RECEIVE_BUFFER: Final = 4 * 1024 * 1024
 _RAW_HINT: Final = (
     "raw IP sockets need CAP_NET_RAW: run as root, grant it (setcap cap_net_raw+ep on the interpreter), "
     "or use epgm://, which needs no privilege"
@@ -95,6 +95,11 @@ def set_multicast(sock: socket.socket, interface: Interface | None, options: Str
         set_traffic_class(sock, options.tos)
 
 
+def size_receive_buffer(sock: socket.socket, options: StreamOptions) -> None:
+    """Apply `rcvbuf`. By default the buffer holds a burst, because nothing slows a sender of datagrams down."""
+    set_receive_buffer(sock, options.rcvbuf if options.rcvbuf >= 0 else _DEFAULT_RECEIVE_BUFFER)
+
+
 def open_sending_socket(
     endpoint: str, interface: Interface, group: str, port: int, options: StreamOptions, *, raw: bool
 ) -> socket.socket:
@@ -134,7 +139,7 @@ def open_listening_sockets(
             if not listeners:
                 raise
             break
-        set_receive_buffer(sock, options.rcvbuf if options.rcvbuf >= 0 else _WANTED_RECEIVE_BUFFER)
+        size_receive_buffer(sock, options)
         listeners.append(sock)
     return listeners
 
@@ -173,7 +178,7 @@ def open_group_socket(
     anything = "::" if ":" in group else "0.0.0.0"
     _bind(endpoint, sock, interface, group if BINDS_TO_GROUPS else anything, 0 if raw else port)
     try:
-        set_receive_buffer(sock, options.rcvbuf if options.rcvbuf >= 0 else _WANTED_RECEIVE_BUFFER)
+        size_receive_buffer(sock, options)
         set_multicast(sock, interface, options)  # On Windows, the receiver controls multicast loopback.
         join_group(sock, group, interface.address, interface.index)
     except OSError as error:

@@ -27,7 +27,7 @@ from .waiting import WaitingLink
 
 def open_sender(endpoint: str, options: StreamOptions, owner: LinkOwner) -> PgmSenderLink:
     """Return a started sender on `epgm://` or `pgm://`. Raises ResourceError if a system call fails."""
-    link = PgmSenderLink(resolve_endpoint(endpoint), options, owner)
+    link = PgmSenderLink(resolve_endpoint(endpoint, options.bindtodevice), options, owner)
     link.start()
     return link
 
@@ -39,7 +39,7 @@ def open_receiver(
     report: Callable[[Event], None] | None = None,
 ) -> PgmReceiverLink:
     """Return a started receiver on `epgm://` or `pgm://`; raises like `open_sender`."""
-    link = PgmReceiverLink(resolve_endpoint(endpoint), options, owner, report)
+    link = PgmReceiverLink(resolve_endpoint(endpoint, options.bindtodevice), options, owner, report)
     link.start()
     return link
 

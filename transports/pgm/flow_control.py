@@ -82,6 +82,17 @@ class FlowControl:
         reporter.lead = max(lead, reporter.lead)
         reporter.window = window
 
+    def keep_alive(self, receiver: str, now: float) -> None:
+        """Restart the timeout of a reporter that is alive, but cannot make progress until its queue has room."""
+        reporter = self._reporters.get(receiver)
+        if reporter is not None:
+            reporter.progressed_at = now
+            reporter.has_progressed = True
+
+    def is_awaited(self, sequence: int) -> bool:
+        """Return whether a reporter may still lack this packet."""
+        return any(reporter.expected <= sequence for reporter in self._reporters.values())
+
     def limit(self, now: float) -> int | None:
         """Return the first sequence that may not be sent yet, or None if there is no limit."""
         if not self._reporters:

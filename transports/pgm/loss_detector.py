@@ -50,6 +50,10 @@ _EXTENSION: Final = 2.0
 _FIRST: Final = itemgetter(0)
 _MERGE_WINDOW: Final = 0.05
 """Adjacent ranges found within this many seconds are merged, so that SPMs cannot create many of them."""
+PAUSED: Final = inf
+"""The `lag` of a receiver that has not read for a while, because its queue is full."""
+_PAUSED_RETRY: Final = 0.5
+"""Seconds between the requests of such a receiver. It cannot see whether they were answered."""
 
 
 class _Missing(Struct):
@@ -97,6 +101,7 @@ class LossDetector:
         self._ranges: list[tuple[int, int, float]] = []
         """(first, last, since), in order."""
         self._repaired_at = -inf
+        self._paused_at = -inf
         self._detected_at = -1.0
         self._request_at = 0.0
         """When to request all packets found missing at `_detected_at`."""
@@ -304,15 +309,17 @@ class LossDetector:
         if due is None:
             return None
         oldest = next(iter(self._active.values()))
-        return min(due, oldest.since + self._settings.give_up)
+        return min(due, max(oldest.since, self._paused_at) + self._settings.give_up)
 
     def handle_timer(self, now: float, lag: float = 0.0) -> RepairStep:
         """Run the timers that are due at `now`; the caller must send NAKs for the result's `ask`.
 
         While the socket has a backlog, `lag` is the age in seconds of the last packet read. Timeouts are
-        extended by it, because an overdue answer may be waiting in that backlog.
+        extended by it, because an overdue answer may be waiting in that backlog. With `PAUSED`, nothing times out.
         """
         step = RepairStep()
+        if lag == PAUSED:
+            self._paused_at = now
         self._expire(step, now)
         slack = min(self._data.smoothed * _SLACK, _SLACK_MAX)
         retry_at = 0.0
@@ -325,6 +332,9 @@ class LossDetector:
                 self._request(sequence, missing, now)
                 step.ask.append(sequence)
                 step.is_repeated = step.is_repeated or missing.unconfirmed > 0
+            elif lag == PAUSED:
+                missing.state = _BACK_OFF
+                self._timers.set(sequence, now + _PAUSED_RETRY)
             elif (excess := self._excess(missing, lag)) > 0:
                 missing.is_extended = True
                 self._timers.set(sequence, now + excess)
@@ -354,6 +364,8 @@ class LossDetector:
     def _expire(self, step: RepairStep, now: float) -> None:
         """Give up on the packets that have been missing for too long, which are always the oldest."""
         give_up = self._settings.give_up
+        if now < self._paused_at + give_up:
+            return
         for sequence, missing in self._active.items():
             if now < missing.since + give_up:
                 break

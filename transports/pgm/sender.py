@@ -71,7 +71,9 @@ class Sender:
         self._settings = settings
         self._packer = Packer()
         self._builder = DataBuilder(session.gsi, session.source_port, session.destination_port, settings.tsdu)
-        self._window = TransmitWindow(first, settings.window_octets, settings.window_seconds)
+        self._window = TransmitWindow(
+            first, settings.window_octets, settings.window_seconds, self._is_awaited
+        )
         rate = inf if settings.rate is None else settings.rate
         self._rate = TokenBucket(rate, max(c.MIN_BURST, rate * _BURST_TIME))
         self._meter = RateMeter(now)
@@ -82,6 +84,8 @@ class Sender:
         self._suspects: list[str] = []
         self.waits_for_receivers = True
         """Whether flow control applies. Reports are requested either way, since that also marks a sender as covey's."""
+        self.is_lossless = False
+        """Whether to wait for a receiver whose queue is full, for as long as it shows that it is alive."""
         self._blocked_since: float | None = None
         self._give_up_at = 0.0
         self._control: deque[bytes] = deque()
@@ -92,6 +96,8 @@ class Sender:
         self._close_check_at = inf
         self._needed_at = now
         """The time of FIN or of the last NAK, whichever is later."""
+        self._kept_alive_at = now
+        """When a receiver that a lossless sender waits for last showed that it is alive."""
         self._closing = False
         self.is_done = False
         """Whether a closed sender has finished."""
@@ -112,6 +118,10 @@ class Sender:
             return None
         span = max(settings.window_octets // (2 * (settings.tsdu + c.WIRE_OVERHEAD)), 2 * settings.segments)
         return FlowControl(first, span, settings.flow_timeout, _FLOW_SILENCE, now)
+
+    def _is_awaited(self, sequence: int) -> bool:
+        """Return whether to keep an old packet, because a slow receiver may not have noticed its loss yet."""
+        return self.is_lossless and self._flow is not None and self._flow.is_awaited(sequence)
 
     # --- input ---------------------------------------------------------------------------------------------
 
@@ -151,7 +161,7 @@ class Sender:
     def _continue_closing(self, fin_at: float, now: float) -> None:
         """Finish if no receiver needs repairs any more, or if the last packet has expired."""
         behind = self._audience.behind(self._window.lead)
-        done_at = fin_at + max(self._settings.window_seconds, _CLOSE_DELAY)
+        done_at = max(fin_at, self._kept_alive_at) + max(self._settings.window_seconds, _CLOSE_DELAY)
         if not behind and not self._repairer.has_work:
             done_at = min(done_at, self._needed_at + _CLOSE_DELAY)
         self.is_done = now >= done_at
@@ -182,6 +192,9 @@ class Sender:
             self._confirm(header, body)
         elif header.type == c.SPMR:
             self._audience.heard(source)
+            if self.is_lossless and self._flow is not None:
+                self._flow.keep_alive(source, now)
+                self._kept_alive_at = now
             self._spm_due = max(self._spm_due, 1)
         elif header.type == c.ACK and isinstance(body, Ack):
             self._on_ack(body, source, now)

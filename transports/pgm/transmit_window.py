@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from itertools import chain, repeat
 from typing import Final
@@ -37,9 +37,15 @@ class Run(Struct):
 
 
 class TransmitWindow:
-    """The runs from `trail` to `lead`, limited in bytes and seconds; the newest run is always kept."""
+    """The runs from `trail` to `lead`, limited in bytes and seconds; the newest run is always kept.
 
-    def __init__(self, first: int, byte_count: int, seconds: float) -> None:
+    The time limit does not apply to a run if `is_awaited` is true for its last sequence.
+    """
+
+    def __init__(
+        self, first: int, byte_count: int, seconds: float, is_awaited: Callable[[int], bool] = lambda _: False
+    ) -> None:
+        self._is_awaited = is_awaited
         self._limit = byte_count
         self._seconds = seconds
         self.byte_count = 0
@@ -59,15 +65,17 @@ class TransmitWindow:
         self.lead = run.first + run.count - 1
         runs = self._runs
         while len(runs) > 1:
-            has_expired = runs[0].sent_at + self._seconds < run.sent_at
-            if not has_expired and self.byte_count <= self._limit:
+            if self.byte_count <= self._limit and not self._has_expired(runs[0], run.sent_at):
                 break
             self._drop()
 
     def expire(self, now: float) -> None:
         """Drop runs that are older than the time limit."""
-        while self._runs and self._runs[0].sent_at + self._seconds < now:
+        while self._runs and self._has_expired(self._runs[0], now):
             self._drop()
+
+    def _has_expired(self, run: Run, now: float) -> bool:
+        return run.sent_at + self._seconds < now and not self._is_awaited(run.first + run.count - 1)
 
     def _drop(self) -> None:
         run = self._runs.popleft()

@@ -1,8 +1,8 @@
 """TIPC multicast: to a communication group, or to a service range.
 
-A *communication group* (`tipc://{type,instance}`) loses nothing: each member grants its senders a window, so
-that the slowest member sets the pace, and messages from one sender arrive in order. The kernel reports that a
-member joined before its first message, and that it left after its last. All members must read, even senders,
+A *communication group* (`tipc://{type,instance}`) loses nothing while its links are up: each member grants its senders
+a window, so that the slowest member sets the pace, and messages from one sender arrive in order. The kernel reports
+that a member joined before its first message, and that it left after its last. All members must read, even senders,
 which discard what they read.
 
 A *service range* (`tipc://{type,lower,upper}`) is similar to multicast over `udp://`: every socket that is bound
@@ -30,10 +30,12 @@ from covey.logs import get_logger
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import (
     AppearedReport,
+    DiscardedReport,
     LinkOwner,
     LinkReport,
     LinkReporter,
     LinkSettings,
+    MalformedReport,
     Message,
     VanishedReport,
 )
@@ -114,11 +116,13 @@ class TipcGroupLink(BaseGroupLink):
         report: LinkReporter | None = None,
         *,
         receives: bool,
+        max_size: int = MAX_DATAGRAM,
     ) -> None:
         super().__init__(str(address), owner)
         self._address = address
         self._report = report
         self._receives = receives
+        self._max_size = max_size
         self._buffer = bytearray(MAX_DATAGRAM)
         self._socket: TipcSocket | None = None
         self._paused = False
@@ -185,6 +189,8 @@ class TipcGroupLink(BaseGroupLink):
             if error.errno != errno.EHOSTUNREACH:
                 raise ResourceError(self.address, os.strerror(error.errno or 0), error.errno) from error
             self._unheard += 1
+            if self._sent:  # There has been a receiver, which may only be cut off.
+                self._notify(DiscardedReport(1, "every member of the group has left or is unreachable"))
         else:
             self._sent += 1
         return True
@@ -261,16 +267,13 @@ class TipcGroupLink(BaseGroupLink):
                 return
             if flags & MEMBERSHIP_EVENT and flags & MEMBER_LEFT:
                 self._wake()  # The member that left may have been the one blocking us.
-                self._report_membership(
-                    VanishedReport(str(from_tuple(sender)), "left, died or is unreachable")
-                )
-            elif flags & MEMBERSHIP_EVENT:
-                self._report_membership(AppearedReport(str(from_tuple(sender))))
+                self._notify(VanishedReport(str(from_tuple(sender)), "left, died or is unreachable"))
+            elif flags & MEMBERSHIP_EVENT:  # On joining, all existing members are reported.
+                self._notify(AppearedReport(str(from_tuple(sender))))
             elif size and self._receives:
                 self._handle_datagram(view[:size])
 
-    def _report_membership(self, report: LinkReport) -> None:
-        """Report a membership change in the communication group. On joining, all existing members are reported."""
+    def _notify(self, report: LinkReport) -> None:
         if self._report is not None:
             self._report(self.address, report)
 
@@ -280,6 +283,10 @@ class TipcGroupLink(BaseGroupLink):
             group, body = decode(datagram)
         except ProtocolError:
             self._malformed += 1
+            return
+        if len(body) > self._max_size:
+            self._malformed += 1
+            self._notify(MalformedReport(1))
             return
         self._received += 1
         if not self._arrived:
@@ -324,6 +331,12 @@ class TipcGroupTransport:
     ) -> GroupLink:
         """Return a started link. Raises ResourceError if the kernel has no TIPC, or refuses."""
         receives = settings.connection.socket_type == "DISH"
-        link = TipcGroupLink(parse_multicast(endpoint), owner, settings.report, receives=receives)
+        link = TipcGroupLink(
+            parse_multicast(endpoint),
+            owner,
+            settings.report,
+            receives=receives,
+            max_size=options.max_frame_size,
+        )
         link.start()
         return link

@@ -56,7 +56,7 @@ _HEADERS: Final = 48
 
 
 class UdpReader(BaseGroupLink):
-    """Reads datagrams from a bound socket and passes them to its owner; calls `report` for malformed ones."""
+    """Reads datagrams from a bound socket and passes them to its owner; calls `report` for invalid ones."""
 
     _max_size = 0
     """Maximum size in bytes of a message to send; 0 if the link cannot send."""
@@ -77,6 +77,7 @@ class UdpReader(BaseGroupLink):
             address = replace(address, host=host.partition("%")[0], port=port)
         super().__init__(str(address), owner)
         self._report = report
+        self._max_body_size = options.max_frame_size
         self._sent = 0
         self._refused = 0
         self._received = 0
@@ -96,7 +97,7 @@ class UdpReader(BaseGroupLink):
         return UdpStatistics(self._sent, self._refused, self._received, self._malformed)
 
     @abstractmethod
-    def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
+    def _read_datagram(self, datagram: bytes, source: Any) -> list[bytes] | None:
         """Return the message in a datagram, or None if it is malformed."""
 
     def _on_readable(self, sock: socket.socket) -> None:
@@ -113,7 +114,7 @@ class UdpReader(BaseGroupLink):
             datagrams = [data[at : at + size] for at in range(0, len(data), size)] if size else [data]
             for datagram in datagrams:
                 message = self._read_datagram(datagram, source)
-                if message is None:
+                if message is None or len(message[1]) > self._max_body_size:
                     malformed += 1
                 else:
                     messages.append(message)
@@ -139,7 +140,7 @@ class UdpReader(BaseGroupLink):
 class UdpDishLink(UdpReader):
     """Receives from a port or a group; messages are `[group, body]`."""
 
-    def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
+    def _read_datagram(self, datagram: bytes, source: Any) -> list[bytes] | None:
         if len(datagram) > MAX_DATAGRAM:
             return None
         try:
@@ -190,7 +191,7 @@ class UdpDgramLink(UdpReader):
         self._unicast.close()
         super().close()
 
-    def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
+    def _read_datagram(self, datagram: bytes, source: Any) -> list[bytes] | None:
         host, port = source[:2]
         scope_id = source[3] if len(source) == 4 else 0  # Only an IPv6 address has four fields.
         if scope_id and "%" not in host:

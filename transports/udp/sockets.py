@@ -9,15 +9,16 @@ from functools import partial
 
 from covey.errors import EndpointError, ResourceError
 from covey.system.datagrams import allow_large_datagrams, receive_only_joined
+from covey.system.descriptors import closing_on_error
 from covey.system.interface import Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import interface_addresses, zone_number
-from covey.system.sockets import bind_port, open_socket
+from covey.system.sockets import bind_port, open_socket, use_interface
 from covey.transports.lookup import numeric_family
 from covey.transports.multicast.datagram_io import DatagramReceiver, DatagramSender
-from covey.transports.multicast.endpoint import MulticastAddress, MulticastEndpoint, resolve_interface
+from covey.transports.multicast.endpoint import MulticastAddress, MulticastEndpoint, resolve_address
 from covey.transports.multicast.group import GroupReceiver, GroupSender
-from covey.transports.multicast.sockets import set_multicast
+from covey.transports.multicast.sockets import set_multicast, size_receive_buffer
 from covey.transports.multicast.tracker import InterfaceTracker
 from covey.transports.tcp import bind_error
 from covey.transports.transport import StreamOptions
@@ -37,7 +38,7 @@ def open_sender(
         ResourceError: a system call fails.
     """
     if address.is_multicast:
-        group = _resolve(endpoint, address.interface, address.host, address.port)
+        group = _resolve(endpoint, address.interface, address.host, address.port, options)
         return GroupSender(group, options, on_drained)
     return _UnicastSender(partial(_connect, endpoint, address, options), on_drained)
 
@@ -55,7 +56,7 @@ def open_receiver(
     With `sends`, the socket is also set up for sending, including to groups.
     """
     if address.is_multicast:
-        group = _resolve(endpoint, address.interface, address.host, address.port)
+        group = _resolve(endpoint, address.interface, address.host, address.port, options)
         prepare = partial(_set_send_buffer, options=options) if sends else None
         return GroupReceiver(group, options, on_readable, prepare=prepare)
     bind = partial(_bind, endpoint, options, sends=sends)
@@ -68,7 +69,7 @@ def open_receiver(
             endpoint, f"{address.host!r} is neither an address nor an interface of this machine"
         )
     all_hosts = "ff02::1" if options.ipv6 else "224.0.0.1"
-    named = _resolve(endpoint, address.host, all_hosts, address.port)
+    named = _resolve(endpoint, address.host, all_hosts, address.port, options)
     return _InterfaceReceiver(named, bind, on_readable)
 
 
@@ -78,7 +79,7 @@ def open_unicast_sender(address: UdpAddress, options: StreamOptions) -> Datagram
     The group's own socket is tied to one interface. The result is None if the system has no such socket.
     """
     with suppress(OSError, ResourceError), ExitStack() as undo:
-        sock = undo.enter_context(_open(str(address), address.host))
+        sock = undo.enter_context(_open(str(address), address.host, options))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         receive_only_joined(sock)
         sock.bind((address.host, address.port))
@@ -146,15 +147,14 @@ class _InterfaceReceiver(DatagramReceiver):
             self._replace([self._bind(interface.scoped, self.sockets[0].getsockname()[1])])
 
 
-def _resolve(endpoint: str, interface: str, group: str, port: int) -> MulticastEndpoint:
-    address = MulticastAddress(interface, (group,), group, port)
-    return MulticastEndpoint(
-        endpoint, address, resolve_interface(endpoint, interface, group, port), raw=False
-    )
+def _resolve(
+    endpoint: str, interface: str, group: str, port: int, options: StreamOptions
+) -> MulticastEndpoint:
+    return resolve_address(endpoint, MulticastAddress(interface, (group,), group, port), options.bindtodevice)
 
 
 def _connect(endpoint: str, address: UdpAddress, options: StreamOptions) -> socket.socket:
-    sock = _open(endpoint, address.host)
+    sock = _open(endpoint, address.host, options)
     try:
         sock.connect(socket_address(address.host, address.port))
         if options.sndbuf >= 0:
@@ -166,11 +166,10 @@ def _connect(endpoint: str, address: UdpAddress, options: StreamOptions) -> sock
 
 
 def _bind(endpoint: str, options: StreamOptions, host: str, port: int, *, sends: bool) -> socket.socket:
-    sock = _open(endpoint, host)
+    sock = _open(endpoint, host, options)
     try:
         bind_port(sock, socket_address(host, port))
-        if options.rcvbuf >= 0:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, options.rcvbuf)
+        size_receive_buffer(sock, options)
         if sends:
             set_multicast(sock, None, options)
             _set_send_buffer(sock, options)
@@ -197,9 +196,13 @@ def _set_send_buffer(sock: socket.socket, options: StreamOptions) -> None:
         allow_large_datagrams(sock)
 
 
-def _open(endpoint: str, host: str) -> socket.socket:
+def _open(endpoint: str, host: str, options: StreamOptions) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        return open_socket(family, socket.SOCK_DGRAM)
+        sock = open_socket(family, socket.SOCK_DGRAM)
+        with closing_on_error(sock):
+            if options.bindtodevice:
+                use_interface(sock, options.bindtodevice)
     except OSError as error:
         raise ResourceError.of(endpoint, error) from error
+    return sock

@@ -20,6 +20,7 @@ import covey
 from covey.blocking.socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 from covey.errors import WouldBlock
 from covey.messaging.dealer_router import Router
+from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
 from covey.security.null import Null
 from covey.transports import socket_pairs
@@ -51,6 +52,9 @@ _INPROC = "inproc://"
 _PUBLISHERS = (SocketType.PUB, SocketType.XPUB)
 _INPROC_CONNECT_TIMEOUT = 0.5
 """Timeout in seconds for connecting to `inproc://`, which is instantaneous in libzmq."""
+_HANDSHAKE_POLL_INTERVAL = 0.001
+_LIBZMQ_RATE = 100
+"""libzmq's default for `ZMQ_RATE`, in kbit/s. Programs may rely on that pacing."""
 _TRACKER_POLL_INTERVAL = 0.01
 """Polling interval in seconds for whether tracked messages have been sent."""
 _EXIT_TIMEOUT = 1.0
@@ -84,7 +88,12 @@ class Core(BlockingSocket[Socket]):
             node = sys.modules[__package__].mesh_node
             options = context_state.socket_defaults()
             super().__init__(
-                SocketLoop(), _CLASSES[SocketType(kind)], reconnect_ivl_max=0, node=node, **options
+                SocketLoop(),
+                _CLASSES[SocketType(kind)],
+                reconnect_ivl_max=0,
+                rate=_LIBZMQ_RATE,
+                node=node,
+                **options,
             )
         except OSError as error:
             context_state.remove(self)
@@ -273,11 +282,38 @@ class Core(BlockingSocket[Socket]):
         if endpoint.startswith(_INPROC):
             self.context_state.bound[endpoint] = self
             self._resolved[endpoint] = found
+            self._connect_waiting(found)
             found = endpoint
         else:
             self._resolved[endpoint] = found
             self._resolved[found] = found
         self.last_endpoint = found
+
+    def _connect_waiting(self, local: str) -> None:
+        """Connect the sockets that wait for an `inproc://` endpoint. In libzmq, that is done when `bind` returns."""
+        others = [core for core in [*self.context_state.sockets] if isinstance(core, Core)]
+        waiting = [(core, pipe) for core in others for pipe in core._redial(local)]
+        deadline = monotonic() + _INPROC_CONNECT_TIMEOUT
+        while waiting and monotonic() < deadline:
+            for core in dict.fromkeys(core for core, _ in waiting):
+                core.loop.run_pending()
+                self.loop.run_pending()
+            waiting = [(core, pipe) for core, pipe in waiting if not core._has_greeted(pipe)]
+            if waiting:
+                sleep(_HANDSHAKE_POLL_INTERVAL)
+        self.loop.run_pending()
+
+    def _redial(self, local: str) -> list[Pipe]:
+        """Make the pipes that wait for an endpoint try again now, and return them."""
+        if self.is_closed or local not in self.loop.inproc_endpoints:
+            return []
+        with self.loop:
+            return self.socket.redial(local)
+
+    def _has_greeted(self, pipe: Pipe) -> bool:
+        """Return whether a pipe has completed its handshake, after which it sends its subscriptions at once."""
+        with self.loop.lock:
+            return pipe.link is not None
 
     def connect(self, endpoint: str) -> None:
         """Connect to an endpoint."""

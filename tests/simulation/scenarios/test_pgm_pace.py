@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import covey
-from covey.messaging.events import Lost
+from covey.messaging.events import Dropped, Lost
 from tests.simulation import simulated
 
 ENDPOINT = "epgm://239.192.1.1:5555"
@@ -19,7 +19,8 @@ class Subscriber:
     def __init__(self, host, kind, work):
         self.count = 0
         self.losses = []
-        host.process().run(self._read(kind, work))
+        self.process = host.process()
+        self.process.run(self._read(kind, work))
 
     async def _read(self, kind, work):
         async with kind(rcvhwm=50, rcvbuf=200_000) as socket:
@@ -75,24 +76,68 @@ async def test_a_publisher_that_drops_nothing_waits_for_the_slowest(world, caplo
     assert "stopped waiting" not in caplog.text
 
 
+async def publish_burst(count, **options):
+    async with covey.Pub(rate=RATE, **options) as publisher:
+        await publisher.connect(ENDPOINT)
+        await asyncio.sleep(1)
+        for _ in range(count):
+            await publisher.send(bytes(1000))
+        await asyncio.sleep(100)
+
+
+@pytest.mark.parametrize("loss", [0, 0.05])
+@pytest.mark.parametrize("work", [0.1, 0.5])
+@simulated
+async def test_a_publisher_that_drops_nothing_waits_for_a_very_slow_reader(world, caplog, work, loss):
+    lan = world.link(loss=loss)
+    slow = Subscriber(world.host("slow", lan), covey.Sub, work)
+    await world.host("publisher", lan).process().run(publish_burst(600, xpub_nodrop=True, sndhwm=10))
+    await asyncio.sleep(300 * work)
+    assert (slow.count, slow.losses) == (600, [])
+    assert "stopped waiting" not in caplog.text
+
+
 @pytest.mark.parametrize("is_lossless", [True, False])
 @simulated
-async def test_a_publisher_that_drops_nothing_warns_once_when_it_stops_waiting(world, caplog, is_lossless):
+async def test_a_stopped_subscriber_delays_the_others_briefly_and_causes_a_warning(
+    world, caplog, is_lossless
+):
     lan = world.link()
-    slow = Subscriber(world.host("slow", lan), covey.Sub, 0.1)
+    fast = Subscriber(world.host("fast", lan), covey.Sub, 0)
+    stopped = Subscriber(world.host("stopped", lan), covey.Sub, 0.1)
+    publishing = world.host("publisher", lan).process().run(publish_burst(900, xpub_nodrop=is_lossless))
+    await asyncio.sleep(5)
+    assert (fast.count < 900) == is_lossless
+    stopped.process.stop()
+    await asyncio.sleep(2)
+    assert fast.count == 900
+    await publishing
+    assert caplog.text.count("stopped waiting") == int(is_lossless)
+    stopped.process.resume()
+
+
+@pytest.mark.parametrize(("interval", "is_too_fast"), [(0.005, False), (0.0002, True)])
+@simulated
+async def test_the_default_rate_carries_a_modest_feed_and_is_named_otherwise(
+    world, caplog, interval, is_too_fast
+):
+    lan = world.link()
+    subscriber = Subscriber(world.host("subscriber", lan), covey.Sub, 0)
+    reasons = set()
 
     async def publish():
-        async with covey.Pub(rate=RATE, recovery_ivl=500, xpub_nodrop=is_lossless) as publisher:
+        async with covey.Pub() as publisher:
+            publisher.report_to(lambda event: isinstance(event, Dropped) and reasons.add(event.reason))
             await publisher.connect(ENDPOINT)
             await asyncio.sleep(1)
             for _ in range(COUNT // 10):
-                for _ in range(10):
-                    await publisher.send(bytes(1000))
-                await asyncio.sleep(0.03)
+                await publisher.send_many([bytes(1000)] * 10)
+                await asyncio.sleep(10 * interval)
 
     await world.host("publisher", lan).process().run(publish())
-    assert 0 < slow.count < COUNT
-    assert caplog.text.count("raise its rcvhwm") == int(is_lossless)
+    assert (subscriber.count < COUNT) == is_too_fast
+    assert ["option rate" in reason for reason in reasons] == [True] * is_too_fast
+    assert caplog.text.count("option rate") == int(is_too_fast)
 
 
 @simulated

@@ -13,6 +13,7 @@ from covey.messaging.events import SenderAppeared, SenderVanished
 from covey.security.sealed_group import SealedGroup
 from covey.transports.tipc.topology import ServicePublished, TopologyClient, TopologyEvent
 from tests.tipc.cluster import Node
+from tests.waiting import event_of, until
 
 MESSAGES = 2_000
 GROUP = "tipc://{9400,0}"
@@ -132,3 +133,22 @@ async def test_sealed_messages_reach_only_members(here: Node, there: Node, where
         with pytest.raises(WouldBlock):
             deaf.recv_nowait()
         assert outsider.counts().opened == 0
+
+
+async def test_messages_count_as_dropped_only_after_a_member_has_vanished(here, there):
+    async with Radio() as radio, asyncio.timeout(60):
+        events = radio.events()
+        await radio.connect("tipc://{9420,0}")
+        await radio.send(b"early")
+        async with Dish() as dish:
+            dish.join("")
+            await until(lambda: radio.statistics().connections[0].multicast.unheard)
+            with there.entered():
+                await dish.bind("tipc://{9420,0}")
+            await until_members(events, 1)
+            await radio.send(b"heard")
+            assert await dish.recv() == b"heard"
+        await event_of(events, SenderVanished)
+        await radio.send_many([b"late"] * 3)
+        await until(lambda: radio.statistics().connections[0].multicast.unheard == 4)
+        assert radio.statistics().dropped == 3

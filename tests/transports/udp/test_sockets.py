@@ -49,3 +49,14 @@ def test_a_link_local_address_keeps_its_scope() -> None:
     assert socket_address("fe80::1", 5) == ("fe80::1", 5)
     with pytest.raises(OSError, match=r"interface|No such device"):
         socket_address("fe80::1%nothing0", 5)
+
+
+async def test_a_unicast_receiver_has_the_buffer_of_a_group():
+    sizes = set()
+    for endpoint in ("udp://127.0.0.1:*", "udp://127.0.0.1;239.192.1.1:5593"):
+        receiver = open_receiver(
+            endpoint, parse_udp(endpoint, for_bind=True), StreamOptions(), lambda _: None
+        )
+        sizes.add(receiver.sockets[0].getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF))
+        receiver.close()
+    assert len(sizes) == 1

@@ -1,0 +1,64 @@
+"""`inproc://` loses nothing that libzmq delivers."""
+
+import pytest
+
+pytestmark = pytest.mark.needs("zmq")
+
+_PIPELINE = """
+context = zmq.Context()
+push, pull = context.socket(zmq.PUSH), context.socket(zmq.PULL)
+pull.rcvtimeo = 20_000
+pull.rcvhwm = 1
+binder, connecter = {order}
+binder.bind("inproc://results")
+connecter.connect("inproc://results")
+for _ in range(4):
+    push.send(bytes(5_000_000))
+push.close({linger})
+"""
+
+
+@pytest.mark.parametrize("linger", [0, 1])
+@pytest.mark.parametrize("order", ["push, pull", "pull, push"])
+def test_closing_drops_nothing_that_was_sent(backend, order, linger):
+    program = """
+    time.sleep(0.1)
+    print(sum(len(pull.recv()) for _ in range(4)))
+    pull.close()
+    context.term()
+    """
+    assert backend.run(_PIPELINE.format(order=order, linger=linger), program) == "20000000"
+
+
+@pytest.mark.parametrize("order", ["push, pull", "pull, push"])
+def test_unread_messages_do_not_delay_the_end_of_the_context(backend, order):
+    assert backend.run(_PIPELINE.format(order=order, linger=0), "pull.close(); context.term()") == ""
+
+
+@pytest.mark.parametrize("is_waiting", [False, True])
+def test_subscribers_that_connect_first_get_the_first_message(backend, is_waiting):
+    program = f"""
+    context = zmq.Context()
+    received = []
+    for number in range(20):
+        pub, *subs = context.socket(zmq.PUB), context.socket(zmq.SUB), context.socket(zmq.SUB)
+        for sub in subs:
+            sub.rcvtimeo = 20_000
+            sub.subscribe(b"")
+            sub.connect(f"inproc://news-{{number}}")
+        readers = [threading.Thread(target=lambda sub=sub: received.append(sub.recv())) for sub in subs]
+        if {is_waiting}:
+            [reader.start() for reader in readers]
+        pub.bind(f"inproc://news-{{number}}")
+        pub.send(b"first")
+        [reader.join() if {is_waiting} else reader.run() for reader in readers]
+        [sock.close() for sock in (pub, *subs)]
+    print(len(received))
+    """
+    assert backend.run(program) == "40"
+
+
+def test_the_default_rate_is_that_of_libzmq(backend):
+    assert (
+        backend.run("with zmq.Context() as context, context.socket(zmq.PUB) as pub: print(pub.rate)") == "100"
+    )
