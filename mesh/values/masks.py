@@ -4,9 +4,10 @@ Messages are made from pydantic's Python dump, which keeps bytes, times and arra
 fields with serializers that run only for JSON. A model that may have one is therefore dumped both ways. The JSON
 decides what is sent, and a part of the Python dump takes its place only where the JSON shows all of that part.
 
-Times, durations and decimals are the exception. Their own serializers mostly format them for display, and no rule can
-tell a format from a partial mask. They are therefore sent as values, unless their JSON has no digit. A serializer of a
-collection or a model is never bypassed like this, because it may move an amount, or convert it along with its unit.
+A serializer of a single time, duration or decimal may either format it or mask a part of it. The value is sent if it
+can be read back from its JSON, a time to within a second. A result without a digit is a mask, and is sent instead. Any
+other result is refused: the value may show too much, and typed readers would reject the text. A serializer of a
+collection or a model is never bypassed, because it may move an amount, or convert it along with its unit.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from base64 import b64encode, urlsafe_b64encode
 from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import count
 from math import isfinite
 from typing import Any, NamedTuple
@@ -50,7 +51,10 @@ _SECRET = "*" * 10
 _NUMBERS = frozenset({int, float})
 _MSGPACK_INTEGERS = range(-(1 << 63), 1 << 64)
 _FORMATTED = (date, time, timedelta, Decimal)
-"""The types that are sent as values even if their JSON shows only a part of them."""
+"""The types whose serializers mostly format them for display."""
+_SCHEMA_TYPES = {datetime: "datetime", date: "date", time: "time", timedelta: "timedelta", Decimal: "decimal"}
+"""pydantic's names for those types. A subclass comes before its base."""
+_SECOND = timedelta(seconds=1)
 _DIGIT = re.compile(r"\d")
 _MAX_WARNINGS = 1024
 """How many fields are remembered. A program that creates types at run time must not keep them all alive."""
@@ -117,7 +121,8 @@ class Mask:
         """Return the model's Python dump without what the JSON hides.
 
         Raises:
-            TypeError: a serializer has made text of a part that has no JSON form.
+            TypeError: a serializer has made text of a part that has no JSON form, or may hide a part of a time or a
+                decimal.
         """
         whole = _Field((), Rule.NONE).with_rule(rule_of_class(self._kind), self._dumped)
         merged = self._merge(self._dumped, self._shown, whole)
@@ -287,7 +292,7 @@ class Mask:
         if all(member is not None for member in aligned):
             return aligned
         if _are_formatted(members, shown):
-            return list(members)  # All are sent as values, so the order does not matter.
+            return _in_order_of(members, shown)
         self._check_unmatched(members, shown, field)
         return aligned
 
@@ -304,7 +309,11 @@ class Mask:
             return keys
         if self._serializers.formats_keys:  # Such a serializer leaves their order.
             pairs = zip(shown, dumped, strict=True)
-            return {text: key for text, key in pairs if self._is_sent_as_value(key, text, field)}
+            return {
+                text: key
+                for text, key in pairs
+                if self._is_sent_as_value(key, _KEY_SUFFIXES.sub("", text), field)
+            }
         return keys
 
     def _merge_dict(self, dumped: dict[Any, Any], shown: dict[str, Any], field: _Field) -> dict[Any, Any]:
@@ -331,7 +340,7 @@ class Mask:
         return merged
 
     def _is_sent_as_value(self, part: Any, shown: Any, field: _Field) -> bool:
-        """Return whether a part is sent with its type, and not as its JSON. Warn if that bypasses a format."""
+        """Return whether a part is sent with its type, and not as its JSON. Raises TypeError if neither is safe."""
         if self._shows_all(part, shown, field):
             return True
         if not _is_formatted(part, shown):
@@ -341,8 +350,12 @@ class Mask:
             if not is_exact:
                 self._check_unmatched([part], [shown], field)
             return False
-        if not is_exact:
-            _warn_of_bypass(self._kind, field.path)
+        if not is_exact and not _is_within_a_second(part, _read_back(part, shown)):
+            name = ".".join((self._kind.__name__, *field.path))
+            raise TypeError(
+                f"{name} cannot be published, because its JSON may hide a part of its value; to send only what the"
+                ' JSON shows, give its serializer when_used="always"; to send the exact value, publish model_dump()'
+            )
         return True
 
     def _shows_all(self, part: Any, shown: Any, field: _Field) -> bool:
@@ -467,13 +480,46 @@ def _parses_as(part: Any, shown: Any) -> bool:
     return False
 
 
-@lru_cache(maxsize=_MAX_WARNINGS)
-def _warn_of_bypass(model: type, path: tuple[str, ...]) -> None:
-    _log.warning(
-        "%s is sent as its exact value, and not as its JSON shows it; if the JSON is meant to hide a part of the"
-        ' value, give that field a serializer with when_used="always"; otherwise, ignore this',
-        ".".join((model.__name__, *path)),
-    )
+@cache
+def _validator(schema_type: str) -> Any:
+    return sys.modules["pydantic_core"].SchemaValidator({"type": schema_type})
+
+
+def _read_back(part: Any, shown: Any) -> Any:
+    """Return what pydantic reads from JSON for a field of the type of `part`; None if it rejects that."""
+    schema_type = next(name for kind, name in _SCHEMA_TYPES.items() if isinstance(part, kind))
+    try:
+        return _validator(schema_type).validate_python(shown)
+    except (ValueError, OverflowError):
+        return None
+
+
+def _is_within_a_second(part: Any, read: Any) -> bool:
+    """Return whether a time or a duration differs by less than a second from what was read back."""
+    if read is None or isinstance(part, Decimal):
+        return False
+    if isinstance(part, time):
+        part = datetime.combine(date.min, part)
+        read = datetime.combine(date.min, read)
+    candidates = [part]
+    if isinstance(part, datetime) and part.utcoffset() is None:
+        if read.tzinfo is not None:  # The serializer has added a zone, or has taken the value for local time.
+            candidates = [part.replace(tzinfo=read.tzinfo)]
+            with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
+                candidates.append(part.astimezone())
+    elif isinstance(part, datetime) and read.tzinfo is None:
+        read = read.replace(tzinfo=UTC)  # Any other zone would be hidden.
+    return any(abs(candidate - read) < _SECOND for candidate in candidates)
+
+
+def _in_order_of(members: Collection[Any], shown: list[Any]) -> list[Any]:
+    """Return a set's times or decimals in the order of their JSON, as far as that can be read back."""
+    aligned = list(members)
+    with suppress(TypeError):  # Some cannot be read back or compared.
+        places = sorted(range(len(shown)), key=lambda place: _read_back(aligned[0], shown[place]))
+        for place, member in zip(places, sorted(members), strict=True):
+            aligned[place] = member
+    return aligned
 
 
 @lru_cache(maxsize=_MAX_WARNINGS)

@@ -98,48 +98,79 @@ def for_display(at):
     return at.strftime("%d.%m.%Y %H:%M")
 
 
+def to_the_second(at):
+    return at.isoformat(" ", "seconds")
+
+
+EXACT = datetime.datetime(2026, 3, 1, 14, 30, 15, 250_000)
+IN_BERLIN = EXACT.replace(tzinfo=datetime.timezone(datetime.timedelta(hours=1)))
+
+
 @pytest.mark.parametrize(
-    ("kind", "serialize", "values"),
+    ("value", "serialize"),
     [
-        (datetime.datetime, for_display, TIMES),
-        (datetime.datetime, lambda at: at.strftime("%Y-%m-%d %H:%M:%S"), TIMES),
-        (datetime.datetime, lambda at: {"year": at.year}, TIMES),
-        (datetime.date, lambda day: day.year, [datetime.date(1990, 1, 1), datetime.date(1990, 5, 6)]),
-        (datetime.time, lambda at: f"{at.hour}h", [datetime.time(8), datetime.time(8, 9)]),
-        (
-            datetime.timedelta,
-            lambda span: f"{span.days} days",
-            [datetime.timedelta(1), datetime.timedelta(1.5)],
-        ),
-        (decimal.Decimal, lambda price: f"${price:.2f}", [decimal.Decimal(1), decimal.Decimal("0.125")]),
+        (EXACT, for_display),
+        (EXACT, "{:%Y-%m-%d %H:%M}".format),
+        (EXACT, "{:%Y-%m-%d}".format),
+        (IN_BERLIN, "{:%Y-%m-%d %H:%M:%S}".format),
+        (EXACT.date(), lambda day: day.year),
+        (EXACT.date(), "{:%Y-**-**}".format),
+        (EXACT.date(), "{:%Y-01-01}".format),
+        (EXACT.time(), "{:%H:%M}".format),
+        (datetime.timedelta(1.5), lambda span: f"{span.days} days"),
+        (decimal.Decimal("0.125"), "{:.2f}".format),
+        (decimal.Decimal("87654.32"), lambda salary: f"{salary // 10000}0k+"),
     ],
 )
-def test_a_formatted_time_or_decimal_is_sent_as_its_value_with_one_warning(kind, serialize, values, caplog):
-    formatted = type(model(part=(in_json(kind, serialize), values[0])))
-    for value in values:
-        assert sent(formatted(part=value)) == sent({"part": value})
-        assert round_trip(formatted(part=value), formatted).part == value
-    (warning,) = caplog.messages
-    assert warning.startswith("Model.part ")
-    assert warning.endswith('when_used="always"; otherwise, ignore this')
+@pytest.mark.parametrize("place", ["field", "list", "set", "key"])
+def test_a_time_or_decimal_whose_json_may_hide_a_part_is_refused(value, serialize, place):
+    kind = in_json(type(value), serialize)
+    part = {
+        "field": (kind, value),
+        "list": (list[kind], [value]),
+        "set": (set[kind], {value}),
+        "key": (dict[kind, int], {value: 1}),
+    }[place]
+    with pytest.raises(TypeError, match=r'^Model\.part .*when_used="always".*model_dump\(\)'):
+        encode_value(model(part=part))
+
+
+@pytest.mark.parametrize(
+    ("value", "serialize"),
+    [
+        (EXACT, "{:%Y-%m-%d %H:%M:%S}".format),
+        (EXACT, "{:%Y-%m-%dT%H:%M:%SZ}".format),
+        (EXACT, lambda at: int(at.timestamp())),
+        (EXACT.replace(tzinfo=datetime.UTC), "{:%Y-%m-%d %H:%M:%S}".format),
+        (IN_BERLIN, to_the_second),
+        (IN_BERLIN, lambda at: int(1000 * at.timestamp())),
+        (EXACT.time(), "{:%H:%M:%S}".format),
+        (datetime.timedelta(seconds=90.5), lambda span: span.seconds),
+    ],
+)
+def test_a_time_that_is_read_back_to_within_a_second_is_sent_as_its_value(value, serialize, caplog):
+    formatted = model(part=(in_json(type(value), serialize), value))
+    assert sent(formatted) == sent({"part": value})
+    assert round_trip(formatted, type(formatted)).part == value
+    assert not caplog.messages
 
 
 @pytest.mark.parametrize(
     "wrap",
     [
         lambda kind: (list[kind | None], [*TIMES, None]),
-        lambda kind: (set[kind], set(TIMES)),
+        lambda kind: (set[kind], {IN_BERLIN + datetime.timedelta(days) for days in range(20)}),
         lambda kind: (dict[str, kind], dict(zip("ab", TIMES, strict=True))),
         lambda kind: (dict[kind, kind], dict(zip(TIMES, TIMES, strict=True))),
         lambda kind: (list[type(inner := model(at=(kind, TIMES[1])))], [inner, inner]),
-        lambda _: (in_json(Any, for_display), TIMES[1]),
+        lambda _: (in_json(Any, to_the_second), IN_BERLIN),
         lambda kind: (always(list[type(inner := model(at=(kind, TIMES[1])))], list), [inner]),
     ],
 )
 def test_a_formatted_time_arrives_equal_inside_a_container(wrap, caplog):
-    value = model(times=wrap(in_json(datetime.datetime, for_display)))
+    value = model(times=wrap(in_json(datetime.datetime, to_the_second)))
     assert round_trip(value, type(value)) == value
-    assert len(caplog.messages) == 1
+    assert not caplog.messages
 
 
 def test_formatted_keys_that_a_serializer_has_sorted_keep_their_values():
@@ -306,14 +337,13 @@ SERIES = {NOW + datetime.timedelta(seconds=0.5): 1, NOW: 2, NOW + datetime.timed
 
 
 @pytest.mark.parametrize(
-    "write", [for_display, lambda at: f"{at:%Y-%m-%dT%H:%M:%SZ}", lambda at: int(at.timestamp())]
+    "write", [to_the_second, lambda at: f"{at:%Y-%m-%dT%H:%M:%SZ}", lambda at: int(at.timestamp())]
 )
 def test_keys_with_the_same_format_keep_their_entries_and_their_masks(write, caplog):
     key = in_json(datetime.datetime, write)
     value = model(counts=(dict[key, int], SERIES), codes=(dict[key, in_json(int, lambda _: "***")], SERIES))
     assert sent(value) == {"counts": SERIES, "codes": dict.fromkeys(SERIES, "***")}
-    assert [message.split()[0] for message in caplog.messages] == ["Model.counts", "Model.codes"]
-    assert caplog.text.count('when_used="always"') == 2
+    assert not caplog.messages
 
 
 def test_keys_with_the_same_format_stay_as_they_are_in_embedded_json():
@@ -356,17 +386,15 @@ def test_keys_that_the_serializer_of_a_dict_has_merged_cause_a_warning(caplog):
     assert caplog.text.count("of a whole collection") == 1
 
 
-def test_each_bypassed_field_has_its_own_warning_at_any_depth(caplog):
+def test_a_refusal_names_the_field_at_any_depth():
     import pydantic
 
     class Task(pydantic.BaseModel):
-        start: in_json(datetime.datetime, for_display) = NOW
-        end: in_json(datetime.datetime, for_display) = NOW
+        end: in_json(datetime.datetime, for_display) | None = None
         steps: list["Task"] = []
 
-    encode_value(Task(steps=[Task(steps=[Task(steps=[Task()])])]))
-    fields = [message.split()[0] for message in caplog.messages]
-    assert fields == ["Task.start", "Task.end", "Task.steps.start", "Task.steps.end"]
+    with pytest.raises(TypeError, match=r"^Task\.steps\.end "):
+        encode_value(Task(steps=[Task(steps=[Task(steps=[Task(end=EXACT)])])]))
 
 
 @pytest.mark.parametrize(
@@ -461,22 +489,22 @@ def test_the_raw_validator_of_a_model_counts_for_all_its_fields(parser):
 def test_the_raw_validator_of_a_model_does_not_count_for_other_models():
     import pydantic
 
-    day = in_json(datetime.datetime, lambda at: f"{at:%Y-%m-%d}")
+    second = in_json(datetime.datetime, to_the_second)
 
     class Visit(pydantic.BaseModel):
-        at: day
+        at: second
 
         @pydantic.model_validator(mode="before")
         @classmethod
         def unchanged(cls, fields):
             return fields
 
-    value = model(at=(day, TIMES[1]), visit=(Visit, Visit(at=TIMES[1])))
-    assert sent(value) == {"at": TIMES[1], "visit": {"at": "2026-03-01"}}
+    value = model(at=(second, TIMES[1]), visit=(Visit, Visit(at=TIMES[1])))
+    assert sent(value) == {"at": TIMES[1], "visit": {"at": to_the_second(TIMES[1])}}
 
 
 def test_a_formatted_time_is_sent_as_its_value_in_a_model_that_a_serializer_returns():
-    visit = model(at=(in_json(datetime.datetime, for_display), TIMES[1]))
+    visit = model(at=(in_json(datetime.datetime, to_the_second), TIMES[1]))
     assert sent(model(visit=(always(int, lambda _: visit), 1))) == {"visit": {"at": TIMES[1]}}
 
 

@@ -180,9 +180,10 @@ def test_the_init_of_sqlmodel_does_not_count_as_a_validator(shop, table):
 
         @pydantic.field_serializer("at", when_used="json")
         def for_display(self, at):
-            return f"{at:%d.%m.%Y}"
+            return f"{at:%Y-%m-%d %H:%M:%S}"
 
-    assert as_msgpack(Visit(at=NOW), Visit).at == NOW
+    exact = NOW.replace(microsecond=250_000)
+    assert as_msgpack(Visit(at=exact), Visit).at == exact
 
 
 def test_relationships_are_neither_sent_nor_searched(shop):
