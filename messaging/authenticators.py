@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import hmac
 import os
 import re
@@ -22,6 +23,7 @@ _MAX_CERTIFICATES = 100_000
 _CERTIFICATE_ENDINGS = (".key", ".cert", ".pub", ".key_secret", ".cert_secret", ".key.txt", ".cert.txt")
 _SET_ASIDE_ENDINGS = ("~", "#", ".revoked", ".disabled", ".bak", ".old", ".orig")
 _CONTINUED_NAME = re.compile(r"\.(key|cert)[^a-z0-9]")
+_TRANSIENT_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO)
 _Verdict = bool | str | AuthenticationReply | None
 
 
@@ -58,7 +60,8 @@ class Passwords:
 class CertificateDirectory:
     """Accepts peers whose public key is in a directory of czmq certificates (CURVE). The user id is the Z85 key.
 
-    The directory is checked whenever a peer connects, and reloaded if it has changed.
+    The directory is checked whenever a peer connects, and every second while peers are connected. A peer whose key has
+    been removed is disconnected.
 
     Args:
         path: the directory. Files that are not certificates are ignored. So are renamed certificates and editors'
@@ -67,48 +70,70 @@ class CertificateDirectory:
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._path = Path(path)
-        self._stamp: frozenset[tuple[str, int, int, int, int]] = frozenset()
-        self._keys: frozenset[bytes] = frozenset()
+        self._stamp: frozenset[tuple[str, int, int, int, int]] | None = None
+        self._user_ids: frozenset[str] = frozenset()
+        self._read_error = ""
         self._lock = asyncio.Lock()
 
     async def __call__(self, request: AuthenticationRequest) -> AuthenticationReply:
         """Check the request's public key against the directory."""
         if request.mechanism not in ("CURVE", "NOISE") or len(request.credentials) != 1:
             return _refused("only public keys are accepted")
-        async with self._lock:
-            await asyncio.to_thread(self._refresh)
+        await self._reload()
         (key,) = request.credentials
-        if key not in self._keys:
+        user_id = encode_z85(key)
+        if not self._lists(user_id):
             return _refused("unknown key")
-        return AuthenticationReply(200, "OK", user_id=encode_z85(key))
+        return AuthenticationReply(200, "OK", user_id=user_id)
 
-    def _refresh(self) -> None:
-        files = self._files()
+    def _lists(self, user_id: str) -> bool:
+        """Whether the directory had a key when it was last read."""
+        return user_id in self._user_ids
+
+    async def _reload(self) -> bool:
+        """Read the directory if it has changed; return False if a lack of resources may have hidden keys."""
+        async with self._lock:
+            return await asyncio.to_thread(self._refresh)
+
+    def _refresh(self) -> bool:
+        is_complete = True
+        try:
+            files = self._files()
+            self._read_error = ""
+        except OSError as error:
+            if str(error) != self._read_error:
+                _log.warning("cannot read the certificate directory: %s", error)
+            self._read_error = str(error)
+            files = []
+            is_complete = not _is_transient(error)
         # Deployment tools may give all files one date, and correcting a file's owner or mode does not change its date.
         stamp = frozenset(
             (entry.name, status.st_ino, status.st_mtime_ns, status.st_ctime_ns, status.st_size)
             for entry, status in files
         )
         if stamp == self._stamp:
-            return
-        keys = set()
+            return is_complete
+        user_ids = set()
         for entry, _ in files:
             try:
-                keys.add(load_public_key(entry.path))
+                user_ids.add(encode_z85(load_public_key(entry.path)))
             except KeyFileError as error:
                 _log.warning("ignoring a file that is not a certificate: %s", error)
-        self._keys = frozenset(keys)
-        self._stamp = stamp
+                is_complete &= not _is_transient(error.__cause__)
+        self._user_ids = frozenset(user_ids)
+        self._stamp = stamp if is_complete else None
+        return is_complete
 
     def _files(self) -> list[tuple[os.DirEntry[str], os.stat_result]]:
-        try:
-            with os.scandir(self._path) as entries:
-                by_name = {entry.name: entry for entry in entries if entry.is_file()}
-                files = [(by_name[name], by_name[name].stat()) for name in _names_in_use(by_name)]
-        except OSError as error:
-            _log.warning("cannot read the certificate directory: %s", error)
-            return []
-        return files[:_MAX_CERTIFICATES]
+        with os.scandir(self._path) as entries:
+            by_name = {entry.name: entry for entry in entries if entry.is_file()}
+            return [
+                (by_name[name], by_name[name].stat()) for name in _names_in_use(by_name)[:_MAX_CERTIFICATES]
+            ]
+
+
+def _is_transient(error: BaseException | None) -> bool:
+    return isinstance(error, OSError) and error.errno in _TRANSIENT_ERRORS
 
 
 def _names_in_use(names: Collection[str]) -> list[str]:

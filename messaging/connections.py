@@ -14,6 +14,7 @@ import asyncio
 import socket as system
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING, Protocol, cast
 
@@ -51,6 +52,8 @@ from .waiting import TaskSet, WaitQueue
 
 if TYPE_CHECKING:
     from covey.transports.transport import GroupLink
+
+    from .key_watch import KeyWatch
 
 # Bits of the option reconnect_stop.
 _STOP_REFUSED = 1
@@ -332,10 +335,23 @@ class Connections:
         if reason := self.socket.refusal(pipe):
             self.refuse(pipe, reason)
             return
+        self._watch_key(pipe)
         self.attach(pipe)
         if pipe.link is not None:
             self.socket.pipe_opened(pipe)
         self.changed.wake_all()
+
+    def _watch_key(self, pipe: Pipe) -> None:
+        security = pipe.security or self.security
+        # The check by name spares all other sockets the import.
+        if security is not None and hasattr(security.authenticator, "_lists"):
+            self._key_watch.add(pipe, security.authenticator)
+
+    @cached_property
+    def _key_watch(self) -> KeyWatch:
+        from .key_watch import KeyWatch
+
+        return KeyWatch(self)
 
     def attach(self, pipe: Pipe) -> None:
         """Make a pipe available to the socket."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import shutil
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -63,6 +65,48 @@ async def test_certificates_are_reloaded_when_they_change(tmp_path: Path) -> Non
         await asyncio.to_thread(shutil.rmtree, tmp_path)
         await asyncio.to_thread(tmp_path.mkdir)
         assert "unknown key" in await outcome(pull, CurveClient(ann, server.public))
+
+
+@pytest.mark.parametrize("removal", ["delete", "rename"])
+async def test_a_peer_whose_key_is_removed_is_disconnected(tmp_path: Path, monkeypatch, removal: str) -> None:
+    monkeypatch.setattr("covey.messaging.key_watch._INTERVAL", 0.01)
+    server, ann, bob = (CurveKeys.generate() for _ in range(3))
+    for name, keys in (("ann", ann), ("bob", bob)):
+        await asyncio.to_thread(keys.save, tmp_path / f"{name}.key")
+        await asyncio.to_thread((tmp_path / f"{name}.key_secret").unlink)
+    async with (
+        bound(CurveServer(server, CertificateDirectory(tmp_path))) as pull,
+        Push(security=CurveClient(ann, server.public), linger=0) as removed,
+        Push(security=CurveClient(bob, server.public), linger=0) as staying,
+    ):
+        for push in (removed, staying):
+            await push.connect(next(iter(pull._endpoints.bindings)))
+        pipes = pull._connections.pipes
+        await until(lambda: len(pipes) == 2)
+        (kept,) = (pipe for pipe in pipes if pipe.properties.user_id == bob.public)
+        path = tmp_path / "ann.key"
+        await asyncio.to_thread(
+            path.unlink if removal == "delete" else lambda: path.rename(f"{path}.revoked")
+        )
+        await until(lambda: list(pipes) == [kept])
+
+
+async def test_a_lack_of_descriptors_removes_no_key(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("covey.messaging.key_watch._INTERVAL", 0.01)
+    server, ann = CurveKeys.generate(), CurveKeys.generate()
+    await asyncio.to_thread(ann.save, tmp_path / "ann.key")
+    directory = CertificateDirectory(tmp_path)
+    async with (
+        bound(CurveServer(server, directory)) as pull,
+        Push(security=CurveClient(ann, server.public), linger=0) as push,
+    ):
+        await push.connect(next(iter(pull._endpoints.bindings)))
+        await until(lambda: pull._connections.pipes)
+        before = list(pull._connections.pipes)
+        files = Mock(side_effect=OSError(errno.EMFILE, "too many open files"))
+        monkeypatch.setattr(directory, "_files", files)
+        await until(lambda: files.call_count > 3)
+        assert list(pull._connections.pipes) == before
 
 
 async def _accepts(folder: Path, keys: CurveKeys) -> bool:
