@@ -48,7 +48,7 @@ class EtcdStore(Value):
 
     endpoints: tuple[str, ...]
     """`https://10.0.0.1:2379`, `10.0.0.1:2379` or `10.0.0.1`; servers of one cluster, tried in order. One string may
-    contain several, separated by commas.
+    contain several, separated by commas. Without a scheme, a password or a certificate implies `https://`.
     """
     user: str = ""
     """Empty if the store needs none."""
@@ -68,7 +68,7 @@ class EtcdStore(Value):
         written = [url for several in self.endpoints for url in several.split(",") if url.strip()]
         if not written:
             raise OptionError("etcd", "must name at least one endpoint")
-        urls = tuple(_url(url, tls=self.wants_tls) for url in written)
+        urls = tuple(_url(url, tls=self.wants_tls or bool(self.password)) for url in written)
         force_setattr(self, "endpoints", urls)
         if bool(self.user) != bool(self.password):
             raise OptionError("etcd", "needs both a user and a password, or neither")
@@ -229,6 +229,9 @@ class Gateway:
                     yield lines
         except aiohttp.ClientConnectorCertificateError as error:
             raise self._certificate_error(error.certificate_error) from error
+        except aiohttp.ClientSSLError as error:
+            advice = "if it has no TLS, write http://, which sends any password unencrypted"
+            raise ResourceError(self.url, f"TLS has failed ({error.os_error})", advice=advice) from error
         except aiohttp.ClientPayloadError as error:
             raise ResourceError(self.url, "the connection broke") from error
         except aiohttp.ClientError as error:

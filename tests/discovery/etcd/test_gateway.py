@@ -30,6 +30,11 @@ def test_one_string_may_hold_several_endpoints() -> None:
     assert EtcdStore(("a, http://b:4001/,", "c")).endpoints == EtcdStore("a,b:4001,c").endpoints == urls  # type: ignore[arg-type]
 
 
+def test_a_password_goes_by_plain_http_only_if_that_is_written() -> None:
+    store = EtcdStore(("a", "b:4001", "http://c"), user="node", password="word")
+    assert store.endpoints == ("https://a:2379", "https://b:4001", "http://c:2379")
+
+
 def test_certificates_mean_tls() -> None:
     assert EtcdStore(("etcd",), ca_file="ca.pem").endpoints == ("https://etcd:2379",)
 
