@@ -82,6 +82,7 @@ def _start(name: str, baseline: str | None) -> Iterator[Broker]:
     with tempfile.TemporaryDirectory() as folder:
         environment = {key: value for key, value in os.environ.items() if not key.startswith("COVEY_")}
         environment["XDG_CONFIG_HOME"] = folder
+        environment["COVEY_STATE_DIR"] = folder
         if name == "mosquitto":
             settings = Path(folder, "mosquitto.conf")
             user = "user root\n" if os.getuid() == 0 else ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import ssl
 from collections.abc import AsyncIterator, Sequence
@@ -14,10 +15,12 @@ from uuid import UUID
 from covey.discovery.mdns import advertise
 from covey.errors import CoveyError, KeyFileError, OptionError, ResourceError
 from covey.logs import get_logger
+from covey.mesh.environment import isolation_port
 from covey.mesh.peer import Peer
 from covey.mqtt.sessions.access import OLD_PASSWORD_GRACE, CertifiedGuests, OpenAccess, SecretPasswords
 from covey.security.key_file import STATE_VARIABLE, state_path
 from covey.security.member_files import member_folder, user_store
+from covey.system.file_names import file_name
 
 from .advice import printable
 from .listening import listening, opening
@@ -96,7 +99,7 @@ def _own_certificate(mesh: str, host_names: Sequence[str]) -> tuple[str, str]:
     membership = own
     with suppress(KeyFileError):  # With --secret-file, an unreadable membership does not matter.
         membership = member_folder(mesh)
-    state = state_path("mqtt", os.path.basename(own))
+    state = _state_folder(mesh)
     for folder in (own, state, membership):  # Devices have pinned an existing one.
         if os.path.exists(os.path.join(folder, CERTIFICATE_FILE)):
             return own_certificate(folder, host_names)
@@ -107,6 +110,23 @@ def _own_certificate(mesh: str, host_names: Sequence[str]) -> tuple[str, str]:
     except KeyFileError as error:
         advice = f"give --certificate and --certificate-key, or set {STATE_VARIABLE} to a writable folder"
         raise KeyFileError(error.path, f"cannot store a TLS certificate: {error.reason}", advice) from None
+
+
+def default_store(options: MeshOptions, port: int) -> str:
+    """Return the file of the broker on a port; empty in `covey.testing`, where no test may see another's messages."""
+    if isolation_port():
+        return ""
+    # Meshes can have the same name, and a broker must not serve the messages of one to another.
+    trust = options.trust
+    name = str(port) if is_protected(options) else f"{port}-open"
+    if credentials := trust.secret_file or trust.authority:
+        path = os.path.abspath(os.path.expanduser(credentials))
+        name += f"-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
+    return os.path.join(_state_folder(options.mesh), f"{name}.db")
+
+
+def _state_folder(mesh: str) -> str:
+    return state_path("mqtt", file_name(mesh))
 
 
 def is_protected(options: MeshOptions) -> bool:

@@ -6,6 +6,8 @@ Values come from other nodes, so the conversion is bounded, and `to_json` and `t
 - Complex numbers, and keys that are not strings, become strings. Nested bytes become base64; NaN becomes `null`.
 - Text that would grow too much when escaped, such as megabytes of NUL, is treated as binary data.
 - A value that is invalid or too large becomes `{"error": "no JSON form: REASON"}`.
+
+MQTT clients could not tell those two substitutes from values, so `typed_payload` gives them the MessagePack instead.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from covey.errors import InvalidValue
 from covey.logs import get_logger
 
 from .arrays import array_items
-from .codec import Encoding, decode_value, without_bom
+from .codec import Encoding, decode_value, encode_value, without_bom
 
 _log = get_logger(__name__)
 
@@ -31,6 +33,7 @@ otherwise make a tool or a broker allocate many times its size."""
 MAX_ITEMS: Final = 1 << 21
 """Maximum number of numbers, strings and containers in one value. Each becomes a Python object, however few bytes
 encode it."""
+MSGPACK_TYPE: Final = "application/vnd.msgpack"
 _MAX_REASON_LENGTH: Final = 200
 """The characters of an error that are quoted. It may contain the whole value."""
 
@@ -85,6 +88,27 @@ def as_text(data: bytes) -> str | None:
 def to_payload(encoding: int, data: bytes) -> bytes:
     """Return an encoded value for a reader of plain bytes: bytes, text and JSON unchanged, anything else as JSON."""
     return _serialize(lambda: to_builtins(encoding, data)) if encoding == Encoding.MSGPACK else data
+
+
+def typed_payload(encoding: int, data: bytes) -> tuple[bytes, str]:
+    """Like `to_payload`, but a value without a JSON form stays as it is. Also return its content type, or else ""."""
+    if encoding != Encoding.MSGPACK:
+        return data, ""
+    try:
+        return _to_json(lambda: to_builtins(encoding, data, max_array=None)), ""
+    except InvalidValue:
+        return data, MSGPACK_TYPE
+
+
+def typed_value_payload(value: object) -> tuple[bytes, str]:
+    """Like `typed_payload`, for a value that is already decoded."""
+    if isinstance(value, bytes | str):
+        return value_payload(value), ""
+    try:
+        return _to_json(lambda: _convert(value, max_array=None)), ""
+    except InvalidValue:
+        encoding, data = encode_value(value)
+        return data, MSGPACK_TYPE if encoding == Encoding.MSGPACK else ""
 
 
 def exact_payload(encoding: int, data: bytes) -> bytes:

@@ -24,17 +24,32 @@ async def serve(loopback, monkeypatch):
     async with AsyncExitStack() as stack:
 
         async def start(
-            name="broker", *, access=None, limits=None, store="", commit_interval=None, **options
+            name="broker",
+            *,
+            access=None,
+            limits=None,
+            store="",
+            commit_interval=None,
+            is_default=False,
+            **options,
         ):
             own = await stack.enter_async_context(AsyncExitStack())
             node = await own.enter_async_context(covey.Node(name, interface=loopback, **options))
             server = await own.enter_async_context(
-                MqttServer(node, access or OpenAccess(), limits or ClientLimits(), store, commit_interval)
+                MqttServer(
+                    node,
+                    access or OpenAccess(),
+                    limits or ClientLimits(),
+                    store,
+                    commit_interval,
+                    is_default=is_default,
+                )
             )
             start.stops[node], start.brokers[node] = own.aclose, server.broker
+            start.files[node] = server._file
             return await server.listen("127.0.0.1", 0), node
 
-        start.stops, start.brokers = {}, {}
+        start.stops, start.brokers, start.files = {}, {}, {}
 
         yield start
 

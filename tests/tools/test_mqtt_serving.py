@@ -124,7 +124,7 @@ def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, mes
         (mqtt, "--certificate-key key.pem", "without --certificate"),
         (mqtt, "--secret-file secret --announce", "without --plain"),
         (mqtt, "--plain", "an open mesh has no passwords"),
-        (mqtt, "--commit-interval 5m", "without --store"),
+        (mqtt, "--no-store --commit-interval 5m", "no effect with --no-store"),
         (mqtt, "--broker 127.0.0.1 --store kept.db", "--store is a broker option"),
         (mqtt, "--broker 127.0.0.1 --certificate own.pem", "--certificate has no effect"),
         (mqtt, "--broker 127.0.0.1 --plain", "no password to send"),

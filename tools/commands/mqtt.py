@@ -56,6 +56,34 @@ def access_options(command: Command) -> Command:
     return command
 
 
+def store_options(command: Command) -> Command:
+    """Add the options for the broker's file, which `covey agent` has too."""
+    options = (
+        click.option(
+            "--store",
+            type=click.Path(dir_okay=False),
+            metavar="FILE",
+            help="File in which the broker keeps retained messages and persistent sessions through a restart."
+            " Default: one in the state folder.",
+        ),
+        click.option(
+            "--no-store", is_flag=True, help="Use no file: a restart loses the sessions and their messages."
+        ),
+        commit_interval_option("0.3 s with --store, else 30 s"),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def check_store_options(store: str | None, commit_interval: float | None, *, no_store: bool) -> None:
+    """Raise OptionError, or warn, if the options for the broker's file contradict each other."""
+    if no_store and store:
+        raise OptionError("no-store", "cannot be combined with --store")
+    if no_store and commit_interval is not None:
+        write_notice("--commit-interval has no effect with --no-store")
+
+
 class _MqttCommand(click.Group, MeshCommand):
     """Runs a broker, unless a subcommand is given."""
 
@@ -95,13 +123,7 @@ class _MqttCommand(click.Group, MeshCommand):
     show_default=True,
     help="How long messages are queued for a disconnected MQTT 3.1.1 client.",
 )
-@click.option(
-    "--store",
-    type=click.Path(dir_okay=False),
-    metavar="FILE",
-    help="File that stores retained messages, so that they survive a restart of all brokers.",
-)
-@commit_interval_option("0.3 s")
+@store_options
 @click.option(
     "--retain-for",
     type=Duration(),
@@ -170,15 +192,21 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
         _run_bridge(options, given)
     else:
         _refuse(_BRIDGE_OPTIONS, "needs --broker")
-        if not given["store"]:
-            _warn(["commit_interval"], "has no effect without --store")
+        check_store_options(given["store"], given["commit_interval"], no_store=given["no_store"])
         _run_broker(options, given)
 
 
 def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
     from covey.mqtt.broker import ClientLimits
     from covey.mqtt.server import MqttServer
-    from covey.tools.mqtt_serving import PLAIN_HAS_NO_EFFECT, access_of, is_protected, load_tls, mqtt_ports
+    from covey.tools.mqtt_serving import (
+        PLAIN_HAS_NO_EFFECT,
+        access_of,
+        default_store,
+        is_protected,
+        load_tls,
+        mqtt_ports,
+    )
 
     if is_protected(options) and given["announce"] and not given["plain"]:
         write_notice(
@@ -202,11 +230,15 @@ def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
         drain=given["drain"],
     )
     ports = {name: given[name] for name in ("port", "tls_port", "plain", "announce")}
+    is_default = not (given["store"] or given["no_store"])
+    store = default_store(options, given["port"]) if is_default else given["store"] or ""
 
     async def run() -> int:
         async with (
             node,
-            MqttServer(node, access, limits, given["store"] or "", given["commit_interval"]) as server,
+            MqttServer(
+                node, access, limits, store, given["commit_interval"], is_default=is_default
+            ) as server,
             mqtt_ports(server, options, tls=tls, **ports) as notice,
         ):
             write_notice(notice)

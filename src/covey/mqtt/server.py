@@ -20,9 +20,10 @@ from covey.unexpected import keep_running, stop_task
 
 from .broker import Broker, ClientLimits
 from .connection import ClientConnection
-from .exchange.retained_file import RetainedFile
 from .protocol.packets import SHUTTING_DOWN
 from .sessions.access import Access
+from .store.file import BrokerFile, Contents
+from .store.sessions import restore_sessions
 from .tls_layer import TlsLayer
 
 if TYPE_CHECKING:
@@ -43,8 +44,9 @@ class MqttServer:
         node: a running member of the mesh.
         access: decides who may connect.
         limits: the limits for clients.
-        store: the file that persists retained messages across restarts; empty for none.
+        store: the file that persists retained messages and sessions across restarts; empty for none.
         commit_interval: seconds between writes to that file; None for the default.
+        is_default: whether the user has not named that file; see `BrokerFile`.
 
     Attributes:
         broker: the broker, for connections that do not come through `listen`.
@@ -57,11 +59,13 @@ class MqttServer:
         limits: ClientLimits,
         store: str = "",
         commit_interval: float | None = None,
+        *,
+        is_default: bool = False,
     ) -> None:
         # Refusals of clients belong in the same counters and events as those at the node's own ports.
         self.broker = Broker(node, access, limits, refusal_reporter(node))
         retained = self.broker.exchange.retention.messages
-        self._file = RetainedFile(store, retained, commit_interval) if store else None
+        self._file = BrokerFile(store, retained, commit_interval, is_default=is_default) if store else None
         self._node = node
         self._holders = holders_of(node)
         self._stack = AsyncExitStack()
@@ -82,10 +86,10 @@ class MqttServer:
                 stack.push_async_callback(stop_task, asyncio.create_task(keep_running(name, work), name=name))
 
             if self._file is not None:
-                stored = await self._file.open()
+                stored = await self._file.open(broker.cluster.finds_brokers)
                 stack.push_async_callback(self._file.close)
-                exchange.retention.restore(stored)
-                start(self._file.run, "store of retained MQTT messages")
+                self._restore(self._file, stored)
+                start(self._file.run, "MQTT store")
             # The stack unwinds in reverse: calls drain and clients are disconnected while the tasks still run, so that
             # their wills reach the mesh, the other brokers and the store.
             stack.push_async_callback(exchange.ingress.close)
@@ -113,6 +117,14 @@ class MqttServer:
             self._stack = stack.pop_all()
         return self
 
+    def _restore(self, file: BrokerFile, stored: Contents) -> None:
+        broker = self.broker
+        retention = broker.exchange.retention
+        retention.restore(stored.retained)
+        retention.messages.changed = set()  # The file has them already.
+        broker.sessions.journal = file.journal
+        restore_sessions(stored.sessions, file.journal, broker.access, broker.exchange, broker.sessions)
+
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -136,6 +148,8 @@ class MqttServer:
 
     async def _disconnect_all(self) -> None:
         broker = self.broker
+        for session in broker.sessions:
+            broker.exchange.ingress.release(session)
         broker.sessions.close()
         for connection in list(broker.connections):
             connection.close(SHUTTING_DOWN)

@@ -9,7 +9,7 @@ import pytest
 from covey.errors import NotStored, ResourceError
 from covey.mesh.topics.confirmations import Confirmations
 from covey.mesh.topics.storage.store import MessageStore
-from covey.mqtt.exchange.retained_file import RetainedFile
+from covey.mqtt.store.file import BrokerFile
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from covey.tools.commands import clear, pub
@@ -31,7 +31,7 @@ async def outcome(change):
 
 def fill_disk(monkeypatch, name, delay=0):
     """Make the writes of a keeper or broker fail, each after some seconds."""
-    add, store = MessageStore.add, RetainedFile._store
+    add, store = MessageStore.add, BrokerFile._store
 
     def add_or_fail(self, messages):
         if name not in self.path:
@@ -46,7 +46,7 @@ def fill_disk(monkeypatch, name, delay=0):
         raise sqlite3.OperationalError("the disk is full")
 
     monkeypatch.setattr(MessageStore, "add", add_or_fail)
-    monkeypatch.setattr(RetainedFile, "_store", store_or_fail)
+    monkeypatch.setattr(BrokerFile, "_store", store_or_fail)
 
 
 @pytest.mark.parametrize("others", [0, 17], ids=["small", "large"])

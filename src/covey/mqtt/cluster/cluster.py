@@ -127,12 +127,20 @@ class Cluster:
         certificate = self._node.certificate_of(peer)
         return certificate is not None and _permits_cluster(certificate)
 
+    def _present(self) -> dict[UUID, Peer]:
+        return {
+            peer.uuid: peer
+            for peer in self._node.peers()
+            if wire.TELL in peer.services and self._trusts(peer)
+        }
+
+    async def finds_brokers(self) -> bool:
+        """Wait for discovery; return whether this broker will work with others."""
+        await self._node.wait_settled()
+        return self.may_join and bool(self._present())
+
     def _scan(self) -> None:
-        present: dict[UUID, Peer] = {}
-        for peer in self._node.peers():
-            is_broker = wire.TELL in peer.services
-            if is_broker and self._trusts(peer):
-                present[peer.uuid] = peer
+        present = self._present()
         for uuid in self.others.keys() - present.keys():
             self._remove_broker(uuid)
         for peer in present.values():
@@ -140,7 +148,6 @@ class Cluster:
                 self.others[peer.uuid].peer = peer
             else:
                 self._add_broker(peer)
-        self._exchange.mesh.has_other_brokers = bool(present)
 
     async def _scan_regularly(self) -> None:
         while True:

@@ -28,7 +28,7 @@ from covey.logs import get_logger
 from covey.unexpected import run_until_one_ends
 
 from ..exchange.exchange import Exchange
-from ..protocol.filters import RESERVED, check_filter, split_share
+from ..protocol.filters import RESERVED
 from ..protocol.messages import Batch
 from ..protocol.packets import PacketRefused
 from ..protocol.requests import NEVER_RETAINED, FilterRequest
@@ -138,7 +138,9 @@ class Handover:
             if any(options.qos == 2 for options in found[newest].wants.values()):
                 # The client may have received messages that are still in flight to this broker.
                 await self._exchange.ingress.synchronize()
-            self._subscribe(session, found[newest])
+            # The client has not subscribed again, so it gets no retained messages.
+            wants = found[newest].wants
+            self._exchange.resubscribe(session, wants, without_retained=wants)
             stalled = await self._exchange.ingress.synchronize()
             if stalled:
                 self._exchange.accounts.warn_of_unknown_loss(
@@ -166,18 +168,6 @@ class Handover:
             _log.info("the broker %s did not answer for a session: %s", other.peer.name, error)
             return None
         return state
-
-    def _subscribe(self, session: ClientSession, state: SessionState) -> None:
-        """Restore a session's subscriptions; they pass the same checks as those of a client."""
-        for name, options in state.wants.items():
-            try:
-                group, inner = split_share(name)
-                check_filter(inner)
-                if group == options.group:
-                    # The client has not subscribed again, so it gets no retained messages.
-                    self._exchange.subscribe(session, FilterRequest(name, inner, options, NEVER_RETAINED))
-            except PacketRefused as error:
-                _log.info("a subscription of the MQTT client %r ends here: %s", session.client[:80], error)
 
     def _inherit(self, session: ClientSession, state: SessionState) -> None:
         sent: dict[int, Pending | None] = {}

@@ -14,13 +14,12 @@ from covey.security.trust.patterns import EVERYTHING, MAX_PATTERNS, Patterns
 from covey.values import Value
 
 from ..exchange.statements import LastWill, Lifetime, Retained, UnixTime
-from ..protocol.filters import RESERVED
-from ..protocol.messages import DUPLICATE, SERVICE, Batch, deadline
+from ..protocol.messages import DUPLICATE, Batch, deadline
 from ..protocol.packets import NEVER, PUBLISH
 from ..protocol.properties import is_well_formed
 from ..protocol.requests import MAX_SUBSCRIPTION_ID, Options
 from ..sessions.router import Groups
-from ..sessions.session import ClientSession, Pending
+from ..sessions.session import ClientSession, Pending, outlives_broker
 
 UPDATE: Final = "$covey/mqtt/update"
 """Service that takes an `Update`, and answers with the Unix time."""
@@ -178,9 +177,10 @@ class SessionState(Value):
             for key, message in session.unacknowledged().items():
                 if message is None:  # The client has it, and only its PUBCOMP is missing.
                     sent[key] = None
-                elif _moves(message):
+                elif outlives_broker(message.batch, message.qos):
                     sent[key] = MessageState.of(message)
-            queue = [MessageState.of(message) for message in session.queued() if _moves(message)]
+            moving = (message for message in session.queued() if outlives_broker(message.batch, message.qos))
+            queue = [MessageState.of(message) for message in moving]
         wants = {name: subscription.options for name, subscription in session.subscriptions.items()}
         return cls(
             session.client, wants, list(session.received), sent, queue, connected_at=session.connected_at
@@ -190,14 +190,6 @@ class SessionState(Value):
     def message_count(self) -> int:
         """Number of queued and unacknowledged messages."""
         return len(self.queue) + sum(message is not None for message in self.sent.values())
-
-
-def _moves(pending: Pending) -> bool:
-    if pending.qos == 0:  # Such messages are not kept for a client that has lost its connection.
-        return False
-    # The other broker may use all topics, but not necessarily all services.
-    batch = pending.batch
-    return batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
 
 
 decode_page = Decoder(StatementPage).decode

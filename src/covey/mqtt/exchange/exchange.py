@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Container, Mapping
 from typing import TYPE_CHECKING
 
-from ..protocol.filters import RESERVED
+from covey.logs import get_logger
+
+from ..protocol.filters import RESERVED, check_filter, split_share
 from ..protocol.messages import Batch
-from ..protocol.requests import FilterRequest
+from ..protocol.packets import PacketRefused
+from ..protocol.requests import ALWAYS_RETAINED, NEVER_RETAINED, FilterRequest, Options
 from ..sessions.accounting import Accounts
 from ..sessions.gate import Gate
 from ..sessions.router import Router
@@ -21,6 +24,8 @@ from .services import Services
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+
+_log = get_logger(__name__)
 
 
 class Exchange:
@@ -80,6 +85,7 @@ class Exchange:
         subscription = Subscription(session, topic_filter, options, wants_retained=wants_retained)
         is_new_filter = self.router.add(request.name, subscription)
         self.ingress.subscriptions_changed(session)
+        session.note_change()
         if options.group and is_new:
             self._brokers.groups_changed()
         if topic_filter.startswith(RESERVED):
@@ -95,6 +101,23 @@ class Exchange:
                 self.ingress.look_up(topic_filter)
         return subscription if wants_retained else None
 
+    def resubscribe(
+        self, session: ClientSession, wants: Mapping[str, Options], *, without_retained: Container[str]
+    ) -> None:
+        """Restore subscriptions from another broker or the file; they pass the same checks as those of a client.
+
+        They get no replay of this broker's retained messages. Those in `without_retained` get no kept values either.
+        """
+        for name, options in wants.items():
+            handling = NEVER_RETAINED if name in without_retained else ALWAYS_RETAINED
+            try:
+                group, inner = split_share(name)
+                check_filter(inner)
+                if group == options.group:
+                    self.subscribe(session, FilterRequest(name, inner, options, handling))
+            except PacketRefused as error:
+                _log.info("a subscription of the MQTT client %r ends here: %s", session.client[:80], error)
+
     def may_be_superseded(self, subscription: Subscription) -> bool:
         """Whether programs may keep newer values than the retained ones; `ingress.wait_for_kept` delivers those."""
         return self.retention.messages.has_any_within(subscription.filter) and self.ingress.has_programs()
@@ -106,6 +129,7 @@ class Exchange:
             return False
         was_last = self.router.remove(name, subscription)
         self.ingress.subscriptions_changed(session)
+        session.note_change()
         if subscription.filter.startswith(RESERVED):
             self.services.subscribers_changed(subscription.filter)
         elif was_last:

@@ -30,7 +30,6 @@ from covey.mesh.topics.current import current_of
 from covey.mesh.topics.marks import is_deletion, is_last_words, is_state
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.subscription import inbox_of
-from covey.mesh.values.json_values import to_payload
 from covey.security.trust.patterns import EVERYTHING
 from covey.system.clock import ClockSteps
 from covey.timers import wait_event
@@ -48,7 +47,7 @@ from ..protocol.filters import (
 )
 from ..protocol.messages import Batch
 from ..protocol.packets import PacketRefused
-from ..protocol.properties import batch_from_mesh
+from ..protocol.properties import batches_from_mesh
 from ..sessions.accounting import Accounts
 from ..sessions.router import Router
 from ..sessions.session import ClientSession
@@ -500,7 +499,11 @@ class Ingress:
             self._retention.program_values.yield_to(run[-1])
         if not (self._router.has_subscribers(head.topic) and _is_for_clients(head.topic)):
             return
-        batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
+        for batch in batches_from_mesh(run):
+            self._route_batch(batch, run)
+
+    def _route_batch(self, batch: Batch, run: list[_Message]) -> None:
+        head = run[0]
         publisher = head.sender.uuid
         # The will of a client that has connected to another broker no longer counts.
         if batch.will_of and self._retention.wills.has_moved_from(batch.will_of, publisher):
@@ -683,7 +686,7 @@ class Ingress:
                     self._retention.program_values.yield_to(value)
                 if not is_needed:
                     continue
-                batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
+                (batch,) = batches_from_mesh([value])
                 if not batch.has_expired():
                     self._retention.deliveries.offer_kept(batch, value, self._is_peer)
 

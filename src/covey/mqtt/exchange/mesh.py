@@ -36,13 +36,11 @@ class MeshLink:
         accounts: the broker's counters, for messages that the mesh refuses.
 
     Attributes:
-        has_other_brokers: whether messages need the properties that only brokers read.
         drained: called when `outbox` is no longer congested.
         retained_at: returns the time that brokers have given to the last change of a topic.
     """
 
     def __init__(self, node: Node, accounts: Accounts) -> None:
-        self.has_other_brokers = False
         self.drained: Callable[[], None] = lambda: None
         self.retained_at: Callable[[str], StatementTime] = lambda _topic: StatementTime(time.time())
         self.outbox = Outbox(self._failed, lambda: self.drained())
@@ -84,7 +82,8 @@ class MeshLink:
     async def _publish(self, batch: Batch, *, wait: bool = False, encoding: EncodingName = "any") -> int:
         topic = batch.topic
         payloads = batch.payloads
-        properties = for_brokers(batch) if self.has_other_brokers else to_mesh(batch)
+        # Even a broker that is alone marks its messages, because one that is cut off gets them when it returns.
+        properties = for_brokers(batch) or None
         if len(payloads) > 1:  # Retained messages are never batched.
             return await self._node.publish_many(
                 topic, payloads, wait=wait, encoding=encoding, properties=properties

@@ -15,9 +15,8 @@ from covey.mesh.topics.dates import COPY_LAG, SAME_TIME, rank, sent_of
 from covey.mesh.topics.marks import MQTT_RETAIN, is_deletion, is_last_words, is_presumed
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import RETAINED
-from covey.mesh.values.json_values import to_payload
 
-from ..protocol.properties import batch_from_mesh
+from ..protocol.properties import batches_from_mesh
 from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
@@ -108,7 +107,7 @@ class ProgramValues:
         self._dates.follow_clock()
         known = self._messages.get(topic)
         assert known is not None
-        batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
+        (batch,) = batches_from_mesh([value])
         is_copy = batch.payloads[0] == known.batch.payloads[0]
         is_from_retain = RETAINED in all_properties(value)
         # A program may correct a client's message at once. A broker's copy is dated early, and needs the margin.

@@ -28,7 +28,7 @@ from covey.mesh.topics.marks import (
 )
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import DELETED, encode_properties
-from covey.mesh.values.json_values import to_payload
+from covey.mesh.values.json_values import typed_payload
 
 from .predecessors import Predecessor
 from .retained import MAX_RETAINED, Dating, RetainedMessage
@@ -171,7 +171,8 @@ class Ranking:
             return
         known = self._messages.get(topic)
         payload = b"" if known is None else known.batch.payloads[0]
-        is_copy = payload == to_payload(value.encoding, value.data)
+        converted, _ = typed_payload(value.encoding, value.data)
+        is_copy = payload == converted
         # Brokers settle their messages and the wills of their clients among themselves.
         is_will = known is not None and known.presumed_dead is not None
         is_comparable = not is_will and not is_kept_by_broker(value)

@@ -31,7 +31,7 @@ from covey.errors import (
 from covey.logs import get_logger
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.values.codec import EncodingName, decode_value, encode_value
-from covey.mesh.values.json_values import exact_payload, value_payload
+from covey.mesh.values.json_values import exact_payload, typed_value_payload
 from covey.unexpected import contained
 
 from ..protocol.content_types import decode_content
@@ -286,7 +286,9 @@ class Services:
                 properties += encode_call_properties({"code": outcome.code})
             topics.insert(0, ERROR + label)
             outcome = original_text(for_client(outcome))
-        payload = value_payload(outcome)
+        payload, content_type = typed_value_payload(outcome)
+        if content_type:
+            properties += encode_call_properties({"content-type": content_type})
         for topic in topics or [ANSWER + label]:
             batch = Batch(topic, [payload], request.qos, properties=properties, sender=SERVICE)
             self._router.route_to(session, batch)

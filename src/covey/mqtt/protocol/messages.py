@@ -41,6 +41,7 @@ class Batch:
     Attributes:
         payload_size: total size of the payloads in bytes.
         holders: number of queues that refer to the batch.
+        serial: its number in the broker's file; 0 until it is written.
         served: the tags of the shared subscriptions in which a member has received the messages.
     """
 
@@ -57,6 +58,7 @@ class Batch:
         "qos",
         "retain",
         "sender",
+        "serial",
         "served",
         "topic",
         "uid",
@@ -88,6 +90,7 @@ class Batch:
         self.uid = uid
         self.will_of = will_of
         self.holders = 0
+        self.serial = 0
         self.served: tuple[str, ...] = ()
         self._heads: dict[tuple[bool, int, tuple[int, ...], int], tuple[bytes, bytes]] = {}
         self._encoded: dict[tuple[bool, int, tuple[int, ...]], bytes] = {}
@@ -108,6 +111,15 @@ class Batch:
         """Seconds until the messages expire; 0 for never."""
         # An expired message keeps a tiny lifetime, because 0 would make it last forever.
         return max(0.001, self.expires - time.monotonic()) if self.expires else 0.0
+
+    @property
+    def ends(self) -> float | None:
+        """`expires` as Unix time, which is still valid after a reboot; None for never."""
+        return self.expires - time.monotonic() + time.time() if self.expires else None
+
+    @ends.setter
+    def ends(self, ends: float | None) -> None:
+        self.expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
 
     def has_expired(self) -> bool:
         """Whether it is too late to deliver the messages."""

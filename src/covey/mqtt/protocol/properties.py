@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import base64
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 from covey.errors import OptionError
 from covey.mesh.topics.marks import MQTT_RETAIN, MQTT_WILL
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
+from covey.mesh.values.json_values import typed_payload
 
 from .filters import INTERNAL, MAX_TOPIC, RESERVED, check_topic
 from .messages import Batch
@@ -120,10 +123,21 @@ def for_brokers(batch: Batch) -> dict[str, str]:
     return texts
 
 
-def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
-    """Return a batch with the topic and properties of a message from the mesh."""
+def batches_from_mesh(messages: Sequence[TopicMessage[Any]]) -> list[Batch]:
+    """Convert messages that differ only in their data. Values without a JSON form get batches of their own."""
+    converted = [typed_payload(message.encoding, message.data) for message in messages]
+    return [
+        batch_from_mesh(messages[0], [payload for payload, _ in group], content_type)
+        for content_type, group in groupby(converted, itemgetter(1))
+    ]
+
+
+def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes], content_type: str = "") -> Batch:
+    """Return a batch with the topic and properties of a message from the mesh, and perhaps another content type."""
     origin = (message.sender.uuid, message.published)
     texts = all_properties(message)
+    if content_type:
+        texts = {**texts, "content-type": content_type}
     if not texts:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
     if "payload-format" in texts and not all(map(_is_utf8, payloads)):

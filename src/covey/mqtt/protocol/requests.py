@@ -48,7 +48,7 @@ MAX_FILTERS = 200_000
 _DEFAULT_RECEIVE_MAX = 0xFFFF
 """The window of an MQTT 5 client that does not state one."""
 MAX_SUBSCRIPTION_ID = 268_435_455
-_ALWAYS_RETAINED = 0
+ALWAYS_RETAINED = 0
 _RETAINED_IF_NEW = 1
 NEVER_RETAINED = 2
 """The values of the retain handling, which says when a subscription gets retained messages."""
@@ -232,7 +232,7 @@ class FilterRequest(NamedTuple):
         """Return whether the client wants retained messages, given whether the subscription is new."""
         if self.retain_handling == _RETAINED_IF_NEW:
             return is_new
-        return self.retain_handling == _ALWAYS_RETAINED
+        return self.retain_handling == ALWAYS_RETAINED
 
 
 def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequest | int]]:

@@ -43,6 +43,11 @@ class Guest(Value):
         """The identity that its password proves: its key, or else its name. Empty in an open mesh."""
         return self.key or self.name.encode()
 
+    @property
+    def credential(self) -> bytes:
+        """Identifies what its password was checked against, for `Access.recall`. It does not reveal the password."""
+        return self.key
+
     def may_subscribe(self, name: str) -> bool:
         """Whether it may read some topic that matches a filter, or offer the service that the filter names."""
         if name.startswith(SERVE):
@@ -80,6 +85,10 @@ class Access(Protocol):
         """Whether an admitted client may stay connected."""
         ...
 
+    def recall(self, name: str, credential: bytes) -> Guest | None:
+        """Return the owner of a stored session with its present permissions; None if its password is now refused."""
+        ...
+
 
 class OpenAccess:
     """Admits every client, just as an open mesh admits every node."""
@@ -93,12 +102,20 @@ class OpenAccess:
         """Return True: an open mesh never revokes access."""
         return guest is not None
 
+    def recall(self, name: str, credential: bytes) -> Guest | None:
+        """Return an anonymous client, unless the session was protected by a password."""
+        return None if name or credential else Guest("")
+
 
 class _PasswordHolder(Guest):
     """A client in a mesh with a secret."""
 
     secret_id: bytes = b""
     """Identifies the secret from which its password is derived."""
+
+    @property
+    def credential(self) -> bytes:
+        return self.secret_id
 
 
 class SecretPasswords:
@@ -139,6 +156,10 @@ class SecretPasswords:
         """Whether the secret behind the client's password is still accepted."""
         return not isinstance(guest, _PasswordHolder) or guest.secret_id in self._accepted_secrets()
 
+    def recall(self, name: str, credential: bytes) -> Guest | None:
+        """Return the client if the secret behind its password is still accepted."""
+        return _PasswordHolder(name, secret_id=credential) if credential in self._accepted_secrets() else None
+
     def _accepted_secrets(self) -> dict[bytes, Secret]:
         in_use = self._secret.in_use
         successor = self._secret.successor
@@ -171,12 +192,13 @@ class CertifiedGuests:
 
     def admit(self, name: str, password: bytes) -> Guest | str:
         """Check a name and password; return the authenticated client, or the reason to refuse it."""
+        return self.recall(name, public_key_of(key_of(password))) or "no guest has its password"
+
+    def recall(self, name: str, credential: bytes) -> Guest | None:
+        """Return the guest with a public key, if its certificate is valid."""
         del name
-        key = public_key_of(key_of(password))
-        permissions = self._permissions_of(key)
-        if permissions is None:
-            return "no guest has its password"
-        return Guest(self._name_of(key), permissions, key)
+        permissions = self._permissions_of(credential) if credential else None
+        return None if permissions is None else Guest(self._name_of(credential), permissions, credential)
 
     def still_admits(self, guest: Guest) -> bool:
         """Whether the guest's certificate is still valid, with the same permissions."""

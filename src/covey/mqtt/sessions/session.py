@@ -12,8 +12,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple, Protocol
 
+from covey.values import Value
+
 from ..protocol.aliases import TopicAliases
-from ..protocol.messages import DUPLICATE, RETAIN, Batch
+from ..protocol.filters import RESERVED
+from ..protocol.messages import DUPLICATE, RETAIN, SERVICE, Batch
 from ..protocol.packets import (
     FIRST_FAILURE,
     NEVER,
@@ -26,9 +29,11 @@ from ..protocol.packets import (
     PacketRefused,
     encode_ack,
 )
+from ..protocol.properties import is_well_formed
 from ..protocol.requests import WINDOW, Options, Will
 from .access import Guest
 from .accounting import Accounts
+from .journal import Journal
 
 MAX_QUEUED = 10_000
 """Maximum number of live messages queued for one client; beyond that, the oldest are dropped and counted. One slow
@@ -151,18 +156,32 @@ class Pending(NamedTuple):
         return _qos_of(self.first)
 
 
-class _Delivery:
+class Delivery:
     """The messages of a batch that are pending for one client.
 
     Attributes:
         first: the first byte of their packets.
         next: index of the first message that is still queued.
         unacknowledged: number of messages that were sent and await their acknowledgement.
+        is_replay: whether it is a retained message from before the subscription.
+        serial: its number in the journal; 0 if it is not stored.
+        session: the serial number of its session, if it is stored.
     """
 
-    __slots__ = ("batch", "first", "ids", "memory", "next", "qos", "unacknowledged")
+    __slots__ = (
+        "batch",
+        "first",
+        "ids",
+        "is_replay",
+        "memory",
+        "next",
+        "qos",
+        "serial",
+        "session",
+        "unacknowledged",
+    )
 
-    def __init__(self, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
+    def __init__(self, batch: Batch, first: int, ids: tuple[int, ...], *, is_replay: bool = False) -> None:
         self.batch = batch
         self.first = first
         self.qos = _qos_of(first)
@@ -170,6 +189,9 @@ class _Delivery:
         self.memory = batch.memory
         self.next = 0
         self.unacknowledged = 0
+        self.is_replay = is_replay
+        self.serial = 0
+        self.session = 0
 
     @property
     def remaining(self) -> int:
@@ -181,13 +203,25 @@ class _Delivery:
         return Pending(self.batch.with_payloads([self.batch.payloads[index]]), self.first, self.ids)
 
 
+class Progress(Value):
+    """The part of a stored session that changes with its messages. Deliveries are named by their serial numbers."""
+
+    ends: float | None
+    """The Unix time at which the session expires; None while its client is connected, or if it never does."""
+    received: list[int]
+    sent: dict[int, tuple[int, int] | None]
+    """By packet identifier, the delivery and index of each unacknowledged message; None once PUBREL has been sent."""
+    next: dict[int, int]
+    """`Delivery.next`, where it is not 0."""
+
+
 class _Queue:
     """Deliveries, with their total message count and memory usage."""
 
     __slots__ = ("count", "deliveries", "memory")
 
     def __init__(self) -> None:
-        self.deliveries: deque[_Delivery] = deque()
+        self.deliveries: deque[Delivery] = deque()
         self.count = 0
         self.memory = 0
 
@@ -205,6 +239,7 @@ class ClientSession:
         version: the MQTT version.
         expiry: seconds for which the session outlives the connection.
         connected_at: Unix time of the latest CONNECT.
+        ends_at: the monotonic time at which the session expires; None while it does not.
         outlet: the connection; None while there is none.
         will: published if the connection ends without a normal DISCONNECT.
         subscriptions: keyed by the filter as the client sent it.
@@ -221,6 +256,7 @@ class ClientSession:
         self.version = 4
         self.expiry = 0.0
         self.connected_at = 0.0
+        self.ends_at: float | None = None
         self.outlet: Outlet | None = None
         self.will: Will | None = None
         self.subscriptions: dict[str, Subscription] = {}
@@ -234,13 +270,16 @@ class ClientSession:
         self._live = _Queue()
         self._queued_qos0 = 0
         """Number of queued deliveries with QoS 0, which later ones must not overtake."""
-        self._sent: dict[int, tuple[_Delivery, int] | None] = {}
+        self._sent: dict[int, tuple[Delivery, int] | None] = {}
         """Unacknowledged messages by packet identifier; None once PUBREL has been sent."""
         self._sent_memory = 0
         """Memory of the deliveries that have left their queue and await acknowledgements."""
         self._identifier = 0
         self._inherited: frozenset[int] = frozenset()
         """The uids of QoS 2 messages that came with the session from another broker, and may arrive here too."""
+        self._journal: SessionJournal | None = None
+        """None unless the session is stored."""
+        self._serial = 0
 
     @property
     def is_persistent(self) -> bool:
@@ -308,7 +347,10 @@ class ClientSession:
         if not has_room:
             self._count_overflow(len(batch.payloads))
             return
-        self._enqueue(self._replay if is_replay else self._live, self._hold(batch, first, route.ids))
+        delivery = self._hold(Delivery(batch, first, route.ids, is_replay=is_replay))
+        self._enqueue(delivery)
+        if self._journal is not None:
+            self._record(self._journal, delivery)
         # Sending comes first, so that only what really has to wait can be dropped.
         self.flush()
         self._trim()
@@ -319,18 +361,21 @@ class ClientSession:
 
     # -- queues
 
-    def _hold(self, batch: Batch, first: int, ids: tuple[int, ...]) -> _Delivery:
-        delivery = _Delivery(batch, first, ids)
+    def _hold(self, delivery: Delivery) -> Delivery:
+        batch = delivery.batch
         # All clients share the batch, so only its first holder adds its memory, and only its last one frees it.
         self._accounts.queue_bytes += _DELIVERY_OVERHEAD + (0 if batch.holders else delivery.memory)
         batch.holders += 1
         return delivery
 
-    def _release(self, delivery: _Delivery) -> None:
+    def _release(self, delivery: Delivery) -> None:
         delivery.batch.holders -= 1
         self._accounts.queue_bytes -= _DELIVERY_OVERHEAD + (0 if delivery.batch.holders else delivery.memory)
+        if delivery.serial and self._journal is not None:
+            self._journal.changes.remove(delivery.serial)
 
-    def _enqueue(self, queue: _Queue, delivery: _Delivery) -> None:
+    def _enqueue(self, delivery: Delivery) -> None:
+        queue = self._replay if delivery.is_replay else self._live
         queue.deliveries.append(delivery)
         queue.count += delivery.remaining
         queue.memory += delivery.memory
@@ -352,7 +397,7 @@ class ClientSession:
             else:
                 self._release(delivery)
 
-    def _settle(self, delivery: _Delivery) -> None:
+    def _settle(self, delivery: Delivery) -> None:
         """Release a delivery without unacknowledged messages, unless some are still queued."""
         if not delivery.remaining:
             self._sent_memory -= delivery.memory
@@ -377,6 +422,7 @@ class ClientSession:
 
     def discard(self) -> int:
         """Drop all queued messages, and the unacknowledged ones of an offline client; return how many."""
+        self.note_change()
         count = self._replay.count + self._live.count
         for queue in (self._replay, self._live):
             while queue.count:
@@ -395,13 +441,14 @@ class ClientSession:
         Returns:
             Whether any of them was still queued.
         """
-        live = self._live
-        obsolete = [queued for queued in live.deliveries if is_obsolete(queued.batch)]
-        for delivery in obsolete:
-            # `_advance` does the accounting, but only for the head of a queue.
-            live.deliveries.remove(delivery)
-            live.deliveries.appendleft(delivery)
-            self._advance(live, delivery.remaining)
+        was_queued = False
+        for queue in (self._replay, self._live):
+            for delivery in [queued for queued in queue.deliveries if is_obsolete(queued.batch)]:
+                # `_advance` does the accounting, but only for the head of a queue.
+                queue.deliveries.remove(delivery)
+                queue.deliveries.appendleft(delivery)
+                self._advance(queue, delivery.remaining)
+                was_queued = True
         if self.outlet is None:
             for identifier, sent in list(self._sent.items()):
                 if sent is None:  # The client has the message, and only its PUBCOMP is missing.
@@ -409,12 +456,13 @@ class ClientSession:
                 delivery, _ = sent
                 if is_obsolete(delivery.batch):
                     self._forget(identifier)
-        return bool(obsolete)
+        return was_queued
 
     # -- sending
 
     def flush(self) -> None:
         """Send as many queued messages as the client accepts."""
+        self.note_change()  # Every new message and every acknowledgement leads here.
         outlet = self.outlet
         while outlet is not None:
             # Live messages wait for the retained ones, which are older and would otherwise replace them at the client.
@@ -450,7 +498,7 @@ class ClientSession:
         for index in range(len(batch.payloads)):
             self._send_one(outlet, batch, index, first, ids, 0)
 
-    def _send_acknowledged(self, outlet: Outlet, delivery: _Delivery, count: int) -> None:
+    def _send_acknowledged(self, outlet: Outlet, delivery: Delivery, count: int) -> None:
         """Send the next messages of a delivery with QoS 1 or 2 under new packet identifiers."""
         batch = delivery.batch
         sent = self._sent
@@ -596,7 +644,7 @@ class ClientSession:
             if entry is None:
                 self._sent[identifier] = None
             elif self.accepts(entry.batch.topic):
-                delivery = self._hold(*entry)
+                delivery = self._hold(Delivery(*entry))
                 # The previous broker has sent it, so it is in no queue; `resume` retransmits it.
                 delivery.next = 1
                 delivery.unacknowledged = 1
@@ -607,9 +655,103 @@ class ClientSession:
         self._inherited = frozenset(message.batch.uid for message in everything if message.batch.uid)
         new = [message for message in arrived if message.batch.uid not in self._inherited]
         for message in inherited + new:
-            self._enqueue(self._live, self._hold(*message))
+            self._enqueue(self._hold(Delivery(*message)))
         self._trim()
         return len(inherited) + sum(entry is not None for entry in self._sent.values())
+
+    # -- the broker's file
+
+    def start_journal(self, journal: SessionJournal) -> None:
+        """Have the session stored, with the messages that it has already."""
+        if self._journal is None:
+            self._journal = journal
+            self._serial = journal.next_serial()
+            for delivery in self._deliveries():
+                self._record(journal, delivery)
+        self.note_change()
+
+    def end_journal(self) -> None:
+        """Have the session deleted from the file."""
+        journal = self._journal
+        if journal is None:
+            return
+        self._journal = None
+        journal.changes.end(self._serial)
+        for delivery in self._deliveries():
+            if delivery.serial:
+                journal.changes.remove(delivery.serial)
+
+    def note_change(self) -> None:
+        """Have the next write compare the session with its stored state."""
+        if self._journal is not None:
+            self._journal.changes.sessions[self._serial] = self
+
+    def _record(self, journal: SessionJournal, delivery: Delivery) -> None:
+        if outlives_broker(delivery.batch, delivery.qos):
+            delivery.serial = journal.next_serial()
+            delivery.session = self._serial
+            journal.changes.added[delivery.serial] = delivery
+
+    def _deliveries(self) -> Iterable[Delivery]:
+        unacknowledged = [sent[0] for sent in self._sent.values() if sent is not None]
+        return dict.fromkeys((*unacknowledged, *self._replay.deliveries, *self._live.deliveries))
+
+    def progress(self) -> Progress:
+        """Return how far the stored messages have got."""
+        begun = [queue.deliveries[0] for queue in (self._replay, self._live) if queue.count]
+        sent: dict[int, tuple[int, int] | None] = {}
+        for identifier, entry in self._sent.items():
+            if entry is None:
+                sent[identifier] = None
+                continue
+            delivery, index = entry
+            if delivery.serial:
+                sent[identifier] = delivery.serial, index
+                begun.append(delivery)
+        positions = {
+            delivery.serial: delivery.next for delivery in begun if delivery.serial and delivery.next
+        }
+        ends = None if self.ends_at is None else self.ends_at - time.monotonic() + time.time()
+        # A connected client soon reuses its identifiers. After a crash, its new messages would pass for duplicates.
+        received = sorted(self.received) if self.outlet is None else []
+        return Progress(ends, received, sent, positions)
+
+    def restore(
+        self, journal: SessionJournal, serial: int, progress: Progress, deliveries: Iterable[Delivery]
+    ) -> None:
+        """Continue a session from the file, without the messages that its client may no longer read."""
+        self._journal = journal
+        self._serial = serial
+        self.received = set(progress.received)
+        by_serial = {delivery.serial: delivery for delivery in deliveries}
+        for delivery in by_serial.values():
+            delivery.next = progress.next.get(delivery.serial, 0)
+            self._hold(delivery)
+            if delivery.remaining:
+                self._enqueue(delivery)
+            else:
+                self._sent_memory += delivery.memory
+        for identifier, entry in progress.sent.items():
+            if entry is None:
+                self._sent[identifier] = None
+                continue
+            number, index = entry
+            self._sent[identifier] = by_serial[number], index
+            by_serial[number].unacknowledged += 1
+        waiting = self.waiting
+        self.withdraw(lambda batch: not (self.accepts(batch.topic) and is_well_formed(batch)))
+        self._accounts.drop(
+            waiting - self.waiting, "a client may no longer read them", repr(self.client[:80])
+        )
+
+
+SessionJournal = Journal[ClientSession, Delivery]
+
+
+def outlives_broker(batch: Batch, qos: int) -> bool:
+    """Return whether messages that are delivered with a QoS are stored, and move with their session."""
+    # Calls end with their broker, and another one may not be permitted to use their service.
+    return qos > 0 and batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
 
 
 def _qos_of(first: int) -> int:

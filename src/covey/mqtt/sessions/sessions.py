@@ -17,7 +17,7 @@ from .access import Access, Guest
 from .accounting import MAX_QUEUE_BYTES, MAX_SESSIONS, Accounts
 from .admission import ClientAdmission
 from .gate import Gate
-from .session import ClientSession, Outlet, session_key, session_tag
+from .session import ClientSession, Outlet, SessionJournal, session_key, session_tag
 
 _log = get_logger(__name__)
 _SESSION_OVERHEAD = 3000
@@ -63,9 +63,13 @@ class Sessions:
         access: decides whether guests may stay.
         gate: checks wills.
         admission: logs problems.
+
+    Attributes:
+        journal: records the changes to persistent sessions; None without a file.
     """
 
     def __init__(self, exchange: SessionHost, access: Access, gate: Gate, admission: ClientAdmission) -> None:
+        self.journal: SessionJournal | None = None
         self._exchange = exchange
         self._accounts = exchange.accounts
         self._access = access
@@ -119,6 +123,11 @@ class Sessions:
         self._accounts.state_bytes += _memory(client, guest) - _memory(client, session.guest)
         session.guest = guest
         session.connected_at = time.time()
+        session.ends_at = None
+        if session.is_persistent and self.journal is not None:
+            session.start_journal(self.journal)
+        else:
+            session.end_journal()
         if request.will is not None:
             try:
                 self._set_will(session, request.will)
@@ -156,6 +165,13 @@ class Sessions:
             self.end(session)  # A session from another broker already has subscriptions and messages.
             raise
         self._by_key[session.key] = session
+
+    def restore(self, session: ClientSession, time_left: float) -> None:
+        """Add a session from the file, which expires after some seconds. Raises PacketRefused if there is no room."""
+        self._register(session)
+        self.detach(session)
+        if session in self._expiry_timers:
+            self.end_later(session, time_left)
 
     def attach(self, session: ClientSession, outlet: Outlet) -> None:
         """Give a session its connection, after CONNACK has been sent."""
@@ -211,6 +227,7 @@ class Sessions:
     def detach(self, session: ClientSession) -> None:
         """Handle the end of a session's connection."""
         session.outlet = None
+        session.note_change()
         self._exchange.presence_changed(session)
         if not session.is_persistent:
             self.end(session)
@@ -246,6 +263,8 @@ class Sessions:
     def end_later(self, session: ClientSession, delay: float) -> None:
         """End a session after `delay` seconds, unless its client reconnects first."""
         self._cancel_expiry(session)
+        session.ends_at = time.monotonic() + delay
+        session.note_change()
         self._expiry_timers[session] = asyncio.get_running_loop().call_later(delay, self._expire, session)
 
     def _expire(self, session: ClientSession) -> None:
@@ -260,6 +279,7 @@ class Sessions:
 
     def end(self, session: ClientSession) -> None:
         """Delete a session that has no connection. Its messages count as dropped, and its will is published."""
+        session.end_journal()
         self._cancel_expiry(session)
         self._unpark(session)
         # A session that is moving here, or the placeholder of one that has left, is not registered; its key may belong
@@ -300,16 +320,24 @@ class Sessions:
             accounts.drop(session.discard(), "the queues of all clients are full", repr(session.client[:80]))
 
     def close(self) -> None:
-        """End all sessions, and publish the wills of clients that have not sent a normal DISCONNECT."""
-        for session in list(self):
+        """End all connections and publish their wills. Then end the sessions, except for those in the file."""
+        connected = [session for session in self if session.outlet is not None]
+        for session in connected:
             self._disconnect(session, SHUTTING_DOWN)
         # A persistent session also gets the wills of the other clients, so all are published before it is counted.
         for session in list(self):
             self.finish_will(session)
+        if self.journal is not None:
+            for session in connected:
+                self.detach(session)
+            for session in self:
+                self._cancel_expiry(session)
+                session.note_change()  # The clock may have been set since its time of expiry was written.
+            return
         if persistent := [session for session in self if session.is_persistent]:
             _log.warning(
-                "the broker stops, so subscriptions and queues are dropped (persistent sessions: %d, queued "
-                "messages: %d); clients such as %r must subscribe again",
+                "the broker stops without a store, so subscriptions and queues are dropped (persistent sessions: "
+                "%d, queued messages: %d); clients such as %r must subscribe again",
                 len(persistent),
                 sum(session.waiting for session in persistent),
                 max(persistent, key=lambda session: session.waiting).client[:80],

@@ -1,4 +1,4 @@
-"""Retained messages that outlive all brokers."""
+"""The file of a broker, and the retained messages in it."""
 
 from __future__ import annotations
 
@@ -15,14 +15,18 @@ import pytest
 
 import covey
 from covey.errors import ResourceError
-from covey.mqtt.exchange import retained_file
 from covey.mqtt.exchange.retained import RetainedMessages
-from covey.mqtt.exchange.retained_file import RetainedFile
 from covey.mqtt.protocol.messages import Batch
+from covey.mqtt.store import file as broker_file
+from covey.mqtt.store.file import BrokerFile
 from covey.unexpected import stop_task
 from tests.marks import not_on_windows
 from tests.mesh.topics.storage.test_store import full_disk
 from tests.waiting import until
+
+
+async def is_never():
+    return False
 
 
 async def say(client, topic, payload, **options):
@@ -100,13 +104,13 @@ async def test_an_earlier_file_opens_completely_and_stays_usable_for_earlier_rel
     await serve.stops[node]()
 
     with closing(sqlite3.connect(store, isolation_level=None)) as database:
-        assert database.execute("PRAGMA user_version").fetchone() == (3,)
+        assert database.execute("PRAGMA user_version").fetchone() == (4,)
         found = database.execute("SELECT * FROM retained ORDER BY topic").fetchall()
         assert [row[:5] for row in found] == [row[:5] for row in rows]
         assert [row[5] for row in found] == [None, pytest.approx(at + 3600, abs=1)]
         # This is how e159cee4 replaces and deletes messages.
         replacement = "lamp", b"off", 0, b"", at + 1, None, at + 1, 0.0, None
-        database.execute("UPDATE predecessors SET origin = 1")
+        database.execute("INSERT OR REPLACE INTO predecessors SELECT topic, x'', 1 FROM retained")
         database.execute("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", replacement)
         database.execute("DELETE FROM retained WHERE payload = x''")
         assert database.execute("SELECT topic, origin FROM predecessors").fetchall() == [("lamp", 0)]
@@ -117,15 +121,15 @@ async def test_an_earlier_file_opens_completely_and_stays_usable_for_earlier_rel
 
 async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_path):
     path, retained = str(tmp_path / "retained.db"), RetainedMessages()
-    file, has_begun, may_end = RetainedFile(path, retained, 0.0), threading.Event(), threading.Event()
-    await file.open()
+    file, has_begun, may_end = BrokerFile(path, retained, 0.0), threading.Event(), threading.Event()
+    await file.open(is_never)
     store = file._store
 
-    def slow_store(rows):
+    def slow_store(rows, sessions):
         if not has_begun.is_set():
             has_begun.set()
             may_end.wait()
-        store(rows)
+        store(rows, sessions)
 
     file._store = slow_store
     writing = asyncio.create_task(file.run())
@@ -136,24 +140,27 @@ async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_pa
     await stop_task(writing)
     asyncio.get_running_loop().call_later(0.05, may_end.set)
     await file.close()
-    file = RetainedFile(path, RetainedMessages())
-    assert {batch.topic: batch.payloads[0] for batch, *_ in await file.open()} == {"a": b"new", "b": b"old"}
+    file = BrokerFile(path, RetainedMessages())
+    assert {batch.topic: batch.payloads[0] for batch, *_ in (await file.open(is_never)).retained} == {
+        "a": b"new",
+        "b": b"old",
+    }
     await file.close()
 
 
 async def test_a_change_that_is_awaited_is_written_at_once_and_durably(tmp_path):
     retained = RetainedMessages()
     file, may_end, written = (
-        RetainedFile(str(tmp_path / "retained.db"), retained, 3600),
+        BrokerFile(str(tmp_path / "retained.db"), retained, 3600),
         threading.Event(),
         [],
     )
-    await file.open()
+    await file.open(is_never)
     store = file._store
 
-    def slow_store(rows):
+    def slow_store(rows, sessions):
         may_end.wait()
-        store(rows)
+        store(rows, sessions)
         written.extend(row.payload for row in rows)
 
     async def confirm():
@@ -183,8 +190,8 @@ async def test_a_change_that_is_awaited_is_written_at_once_and_durably(tmp_path)
 @not_on_windows("Windows has no limit on the size of files")
 async def test_changes_that_cannot_be_written_are_reported(tmp_path, caplog):
     retained = RetainedMessages()
-    file = RetainedFile(str(tmp_path / "retained.db"), retained, 0.01)
-    await file.open()
+    file = BrokerFile(str(tmp_path / "retained.db"), retained, 0.01)
+    await file.open(is_never)
     with full_disk(100_000):
         writing = asyncio.create_task(file.run())
         retained.put(Batch("a", [bytes(200_000)]), time.time(), UUID(int=1))
@@ -208,7 +215,7 @@ async def test_changes_that_cannot_be_written_are_reported(tmp_path, caplog):
 @pytest.mark.parametrize("step", ["opening", "background write", "last write"])
 async def test_a_cancelled_file_is_free_for_another_broker(tmp_path, monkeypatch, step):
     path, retained = str(tmp_path / "retained.db"), RetainedMessages()
-    file, has_begun, may_end = RetainedFile(path, retained, 0.0), threading.Event(), threading.Event()
+    file, has_begun, may_end = BrokerFile(path, retained, 0.0), threading.Event(), threading.Event()
     name = "_open" if step == "opening" else "_store"
     work = getattr(file, name)
 
@@ -220,21 +227,23 @@ async def test_a_cancelled_file_is_free_for_another_broker(tmp_path, monkeypatch
 
     monkeypatch.setattr(file, name, slow_work)
     if step != "opening":
-        await file.open()
+        await file.open(is_never)
         retained.put(Batch("a", [b"value"]), time.time(), UUID(int=1))
     if step == "background write":
         writing = asyncio.create_task(file.run())
         await until(has_begun.is_set)
         await stop_task(writing)
-    task = asyncio.create_task(file.open() if step == "opening" else file.close())
+    task = asyncio.create_task(file.open(is_never) if step == "opening" else file.close())
     await asyncio.sleep(0)
     await until(has_begun.is_set)
     task.cancel()
     may_end.set()
     with pytest.raises(asyncio.CancelledError):
         await task
-    successor = RetainedFile(path, RetainedMessages())
-    assert [batch.topic for batch, *_ in await successor.open()] == ([] if step == "opening" else ["a"])
+    successor = BrokerFile(path, RetainedMessages())
+    assert [batch.topic for batch, *_ in (await successor.open(is_never)).retained] == (
+        [] if step == "opening" else ["a"]
+    )
     await successor.close()
 
 
@@ -248,7 +257,7 @@ async def test_a_commit_interval_delays_only_the_file_and_no_confirmed_change(
     client = await connect(port)
     for topic, payload in ("lamp", b"on"), ("lamp", b"off"), ("door", b"open"), ("target", b"18"):
         await client.ack(topic, payload, retain=True)
-    await asyncio.sleep(2 * retained_file._COMMIT_INTERVAL)
+    await asyncio.sleep(2 * broker_file._COMMIT_INTERVAL)
     assert messages.changed == {"lamp", "door", "target"}
     async with (
         covey.Node("panel", interface=loopback) as panel,

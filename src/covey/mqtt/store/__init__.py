@@ -1,0 +1,1 @@
+"""The file in which a broker keeps retained messages and persistent sessions."""
