@@ -78,6 +78,8 @@ class Diagnosis:
         self._foreign_datagrams: deque[tuple[float, Datagram, Place]] | None = None
         """Recent datagrams with their arrival times and sources; None until collecting begins."""
         self._logged: set[str] = set()
+        self.is_in_cluster = False
+        """Whether the node uses TIPC, and so needs no IP network."""
         self._overflows = {table.protocol: table.overflows for table in neighbour_tables()}
         """How often each neighbour table had been full when this node started."""
 
@@ -173,6 +175,8 @@ class Diagnosis:
         return ""
 
     def _network(self) -> str:
+        if self.is_in_cluster:
+            return ""
         try:
             used = usable_interfaces(self._interfaces)
         except InterfaceError as error:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import sys
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from math import inf
@@ -21,6 +22,7 @@ from covey.unexpected import contained, stop_task
 from .. import preload
 from ..headers import HEADER_HUB
 from ..medium import DiscoveryContext, ListeningMedium, Medium
+from .late_cluster import wait_for_cluster
 
 if TYPE_CHECKING:
     from covey.discovery.mdns import MdnsSource
@@ -65,6 +67,7 @@ class Sources:
         failure: InterfaceError | None = None
         renewed = await stack.enter_async_context(AsyncExitStack())
         working = 0
+        media = [*media]
         for medium in media:
             try:
                 source = await stack.enter_async_context(medium(self._announcement, self._sighted))
@@ -72,7 +75,9 @@ class Sources:
                 if isinstance(source, BeaconService) and self._announcement.announcer is not None:
                     self.beacons = source
                     stack.callback(self._forget_beacons)
-                if not isinstance(source, DelayedMdns):  # mDNS may still fail later.
+                if isinstance(source, AwaitedCluster):
+                    source.start(partial(self._add_late, media, renewed))
+                elif not isinstance(source, DelayedMdns):  # mDNS may still fail later.
                     working += 1
             except InterfaceError as error:
                 failure = failure or error
@@ -83,6 +88,16 @@ class Sources:
         if (sealing := self._context.sealing) is not None:
             following = self._renew_on_change(sealing.rekeyed, media, renewed)
             stack.push_async_callback(stop_task, asyncio.create_task(following, name="sealed records"))
+
+    async def _add_late(self, media: list[Medium], stack: AsyncExitStack, medium: ListeningMedium) -> None:
+        """Start a backend that was not available at startup, and add it to those that are renewed."""
+        media.append(medium)
+        await self._start_listening(medium, stack)
+
+    async def _start_listening(self, medium: ListeningMedium, stack: AsyncExitStack) -> None:
+        if self._context.listen is not None:
+            await self._context.listen([medium])
+            self._use(await stack.enter_async_context(medium(self._announcement, self._sighted)))
 
     def _forget_beacons(self) -> None:
         self.beacons = None
@@ -103,10 +118,8 @@ class Sources:
             if hasattr(source, "rekey") and not hasattr(source, "unshare"):
                 source.rekey()
         for medium in media:
-            if isinstance(medium, ListeningMedium) and self._context.listen is not None:
-                further = medium.renewed()
-                await self._context.listen([further])
-                self._use(await stack.enter_async_context(further(self._announcement, self._sighted)))
+            if isinstance(medium, ListeningMedium):
+                await self._start_listening(medium.renewed(), stack)
         for source in self._running:
             if isinstance(source, DelayedMdns) and source.source is not None:
                 await source.source.reseal()
@@ -228,23 +241,59 @@ async def configured_media(discover: Discover, context: DiscoveryContext) -> tup
 
 
 async def _tipc_media(discover: Discover, context: DiscoveryContext) -> list[Medium]:
-    """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works."""
+    """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works.
+
+    Otherwise, return one that waits for a cluster.
+    """
+    awaited: list[Medium] = [lambda *_: AwaitedCluster(context)] if sys.platform == "linux" else []
     # Few machines have TIPC. This check takes microseconds; the probe needs a thread, and may load the module.
     if not (discover.has_explicit_media or knows_tipc()):
-        return []
+        return awaited
     from covey.transports.tipc.availability import probe
 
     found = await asyncio.to_thread(probe)
     if not (discover.has_explicit_media or found.bearers):
-        return []
+        return awaited
     if not found.available:
         if discover.has_only_tipc:
             raise ResourceError("TIPC", found.reason)
         _log.warning("%s; using only the other discovery backends", found.reason)
-        return []
+        return awaited
+    return [_tipc_cluster(context)]
+
+
+def _tipc_cluster(context: DiscoveryContext) -> ListeningMedium:
     from .tipc import TipcCluster
 
-    return [TipcCluster(context.sealing, context.mesh, context.report)]
+    return TipcCluster(context.sealing, context.mesh, context.report)
+
+
+class AwaitedCluster:
+    """A `DiscoverySource` that stands in for the TIPC backend until this machine joins a cluster."""
+
+    def __init__(self, context: DiscoveryContext) -> None:
+        self._context = context
+        self._task: asyncio.Task[None] | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._task is not None:
+            await stop_task(self._task)
+
+    def start(self, use: Callable[[ListeningMedium], Awaitable[None]]) -> None:
+        """Call `use` with the backend as soon as it can work."""
+        self._task = asyncio.create_task(self._run(use), name="waiting for TIPC")
+
+    async def _run(self, use: Callable[[ListeningMedium], Awaitable[None]]) -> None:
+        try:
+            await wait_for_cluster()
+        except (OSError, ResourceError) as error:  # Sandboxes often forbid these sockets.
+            _log.debug("cannot wait for a TIPC cluster: %s", error)
+            return
+        with contained("joining the TIPC cluster"):
+            await use(_tipc_cluster(self._context))
 
 
 class DelayedMdns:

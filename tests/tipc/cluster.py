@@ -132,20 +132,35 @@ class Cluster:
         self._old_addresses = old_addresses
 
     def __enter__(self) -> Self:
+        self.wire()
+        self.enable()
+        return self
+
+    def wire(self) -> None:
+        """Create the namespaces and their cable, which needs no TIPC."""
         left, right = self.nodes
         for node in self.nodes:
             run("ip", "netns", "add", node.name)
         run("ip", "link", "add", left.device, "netns", left.name, "type", "veth",
             "peer", right.device, "netns", right.name)  # fmt: skip
-        for index, node in enumerate(self.nodes, 1):
-            if self._addresses:
-                node.run("ip", "link", "set", "lo", "up")
-                node.run("ip", "address", "add", f"{node_address(index)}/24", "dev", node.device)
-            else:
+        for node in self.nodes:
+            if not self._addresses:
                 node.run("ip", "link", "set", node.device, "addrgenmode", "none")
             node.run("ip", "link", "set", node.device, "up")
-            if self._addresses:
-                node.run("ip", "route", "add", "224.0.0.0/4", "dev", node.device)
+        if self._addresses:
+            self.add_addresses()
+
+    def add_addresses(self) -> None:
+        """Give the nodes loopback, IPv4 addresses and a route for multicast."""
+        for index, node in enumerate(self.nodes, 1):
+            node.run("ip", "link", "set", "lo", "up")
+            node.run("ip", "address", "add", f"{node_address(index)}/24", "dev", node.device)
+            node.run("ip", "route", "add", "224.0.0.0/4", "dev", node.device)
+
+    def enable(self) -> None:
+        """Enable the bearers, and wait for the link."""
+        left, right = self.nodes
+        for index, node in enumerate(self.nodes, 1):
             if self._old_addresses:
                 node.run("tipc", "node", "set", "address", f"1.1.{index}")
             else:
@@ -158,7 +173,6 @@ class Cluster:
                 node.run("tipc", "link", "set", "tolerance", str(self._tolerance), "link", self.link(node))
             if self._rule:
                 node.impair(self._rule)
-        return self
 
     def link(self, node: Node) -> str:
         """Return the name of the link to the other node, as `node` calls it."""

@@ -96,3 +96,11 @@ def test_results_of_the_guest_are_reported_as_if_run_here(tmp_path: Path) -> Non
     assert "AssertionError: assert 'test-kernel' == 'somewhere else'" in done.stdout
     assert "with a reason" in done.stdout
     assert "1 failed, 2 passed, 1 skipped, 1 deselected" in done.stdout
+
+
+@needs_kernel
+def test_nodes_may_start_before_the_module_the_bearer_and_ip():
+    result = run_in_kernel(
+        [sys.executable, "-m", "tests.tipc.late_start"], timeout=300, modules=["veth", "ipv6"]
+    )
+    assert result.stdout.split() == ["answered", "kept", "job"], result.stderr

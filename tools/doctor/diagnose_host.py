@@ -86,7 +86,13 @@ def _interfaces(facts: HostFacts) -> Iterator[Finding]:
     ]
     for candidate in unused:
         yield note("interface", f"{candidate.interface.name} is not used: it {candidate.reason}")
-    if not any(candidate.is_used for candidate in facts.candidates):
+    if any(candidate.is_used for candidate in facts.candidates):
+        return
+    if facts.has_tipc_bearer:
+        yield note(
+            "interfaces", "no interface has usable IP, so nodes use TIPC, and mesh:// sockets cannot connect"
+        )
+    else:
         yield fault("interfaces", "no network interface can be used", _remedy_for(unused))
 
 

@@ -186,6 +186,7 @@ class HostFacts(Value):
     neighbour_tables: tuple[NeighbourTable, ...] = ()
     tipc: str = ""
     tipc_available: bool = False
+    has_tipc_bearer: bool = False
 
     @property
     def used(self) -> list[Interface]:

@@ -74,6 +74,7 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         neighbour_tables=tuple(neighbour_tables()),
         tipc=tipc.describe(),
         tipc_available=tipc.available,
+        has_tipc_bearer=bool(tipc.bearers),
     )
 
 

@@ -53,6 +53,9 @@ _GROUPS = 0x1 | 0x10 | 0x40 | 0x100 | 0x400
 RECEIVE_SIZE = 65_536
 """Receive buffer size in bytes; the kernel's datagrams are shorter."""
 _NETLINK_ROUTE = 0
+_NETLINK_GENERIC = 16
+_FAMILY_GROUP = 1 << 15
+"""The mask of group 16, GENL_ID_CTRL."""
 
 
 def attributes(data: bytes) -> dict[int, bytes]:
@@ -100,9 +103,18 @@ def integer(fields: dict[int, bytes], kind: int) -> int:
 
 def subscribe() -> socket.socket:
     """Return a socket that receives notifications. Raises OSError if the system does not support or permit it."""
-    kernel = _open()
+    return _subscribe(_NETLINK_ROUTE, _GROUPS)
+
+
+def subscribe_to_families() -> socket.socket:
+    """Return a socket that is notified when a module registers a generic netlink family. Raises as `subscribe` does."""
+    return _subscribe(_NETLINK_GENERIC, _FAMILY_GROUP)
+
+
+def _subscribe(protocol: int, groups: int) -> socket.socket:
+    kernel = _open(protocol)
     with closing_on_error(kernel):
-        kernel.bind((0, _GROUPS))
+        kernel.bind((0, groups))
     return kernel
 
 
@@ -145,7 +157,7 @@ def dump_messages(
                 yield kind, body
 
 
-def _open(protocol: int = _NETLINK_ROUTE) -> socket.socket:
+def _open(protocol: int) -> socket.socket:
     if sys.platform != "linux":
         raise OSError("netlink is available only on Linux")
     return open_socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)

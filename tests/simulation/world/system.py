@@ -195,7 +195,7 @@ def _replace_sockets(patches, loop):
         def __call__(cls, family=socket.AF_INET, type=socket.SOCK_STREAM, proto=0, fileno=None):
             if fileno is not None:
                 return find(fileno)
-            if family == socket.AF_NETLINK:
+            if family == socket.AF_NETLINK and proto == socket.NETLINK_ROUTE:
                 return NetlinkSocket(_process(), family, type, proto)
             kind = {socket.SOCK_STREAM: StreamSocket, socket.SOCK_DGRAM: DatagramSocket}.get(type & 0xF)
             if kind is None or family not in (socket.AF_INET, socket.AF_UNIX):

@@ -257,3 +257,10 @@ def test_a_card_in_a_vrf_keeps_its_address() -> None:
     found = diagnose_host(replace(HEALTHY, candidates=(card, Candidate(master, is_used=False, reason=""))))
     assert not [finding for finding in found if finding.verdict is Verdict.FAULT]
     assert any("ip vrf exec blue" in finding.remedy for finding in found)
+
+
+def test_a_tipc_cluster_needs_no_ip():
+    without_ip = replace(HEALTHY, candidates=())
+    assert of("interfaces", diagnose_host(without_ip)).verdict is Verdict.FAULT
+    in_cluster = replace(without_ip, has_tipc_bearer=True)
+    assert of("interfaces", diagnose_host(in_cluster)).verdict is Verdict.NOTE
