@@ -42,8 +42,8 @@ def access_options(command: Command) -> Command:
         click.option(
             "--plain",
             is_flag=True,
-            help="Also allow unencrypted connections with other machines when passwords are in use. Anybody on the"
-            " network can then read the passwords and messages.",
+            help="Also allow unencrypted connections with other machines in a protected mesh, or with a password."
+            " Anybody on the network can then read the passwords and messages.",
         ),
         click.option(
             "--former-passwords",
@@ -169,7 +169,8 @@ class _MqttCommand(click.Group, MeshCommand):
 @click.option(
     "--client-id",
     metavar="TEXT",
-    help="With --broker: the MQTT client identifier, which no other bridge may have. Default: covey-RANDOM.",
+    help="With --broker: the MQTT client identifier, under which the broker queues messages. No other bridge may have"
+    " it. Default: one for this machine and these options.",
 )
 @mesh_options
 @click.pass_context
@@ -254,6 +255,7 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
     except ModuleNotFoundError:
         raise OptionError("broker", "needs paho-mqtt: pip install 'covey[mqtt]'") from None
     from covey.mqtt.tls import client_context
+    from covey.tools.mqtt_serving import is_protected
 
     address = BrokerAddress.read(given["broker"], os.environ.get("COVEY_MQTT_PASSWORD"))
     tls = None
@@ -263,13 +265,14 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
     else:
         _refuse(["ca_file"], "needs a --broker that begins with mqtts://")
         _warn(["certificate"], "has no effect: only a --broker that begins with mqtts:// is encrypted")
-        if not address.password:
-            _warn(["plain"], "has no effect: there is no password to send")
+        if not address.password and not is_protected(options):
+            _warn(["plain"], "has no effect: the mesh is open, and there is no password to send")
     route = BridgeRoute(address, given["inward"] or ("#",), given["outward"] or ("",), exact=given["exact"])
     is_private = address.is_encrypted or route.is_local
-    if address.password and not is_private and not given["plain"]:
+    if (address.password or is_protected(options)) and not is_private and not given["plain"]:
+        exposed = "the password" if address.password else "the messages of this protected mesh"
         raise click.UsageError(
-            f"mqtt:// would send the password to {address.host} in clear text; use mqtts://, or allow it with --plain"
+            f"mqtt:// would send {exposed} to {address.host} in clear text; use mqtts://, or allow it with --plain"
         )
     site = _site_of(options)
 
