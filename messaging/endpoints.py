@@ -212,11 +212,13 @@ class Endpoints:
         return [await transport.bind(endpoint, settings, self._socket.stream_options(), new_owner)]
 
     async def _bind_to_name(self, names: NameService, endpoint: str) -> list[Binding]:
-        from .named_peers import prepare_to_accept
+        from .named_peers import has_authenticator, prepare_to_accept
 
         canonical = names.check(endpoint, for_bind=True)
         if canonical in self.bindings:
             raise ResourceError(canonical, "this socket is already bound to that name", EADDRINUSE)
+        if has_authenticator(self._connections, canonical, self._connections.security):
+            await names.check_authenticator(canonical, self._node)
         offer = await names.offer(canonical, self._socket.socket_type, self._node, self._connections.recheck)
         prepare_to_accept(self._connections, canonical, offer)
         transport = stream_transport(offer.listening[0].endpoint)

@@ -15,7 +15,16 @@ from covey.system.accounts import account, own_uid
 from covey.system.entries import make_folders, resolved
 from covey.system.files import locked
 
-from .member_files import SECRET_FILE, Store, make_folder, modes_in, stores, user_store
+from .member_files import (
+    SECRET_FILE,
+    Store,
+    is_folder_name,
+    make_folder,
+    modes_in,
+    stored_modes,
+    stores,
+    user_store,
+)
 from .secret import Secret
 
 _FOLDER: Final = ".own"
@@ -90,18 +99,21 @@ def _create(path: str, mesh: str) -> None:
 def make_membership(mesh: str, secret: Secret) -> None:
     """Turn this account's own secret into its membership, which `covey join` replaces only on request.
 
-    Does nothing for any other secret, or if the account has joined the mesh meanwhile.
+    Does nothing for any other secret. A membership that the account has got meanwhile stays.
 
     Raises:
         KeyFileError: the membership cannot be stored.
-        OptionError: the mesh's name cannot be the name of a folder.
     """
-    if not is_own_secret(secret):
+    if not is_own_secret(secret) or not is_folder_name(mesh):
         return
-    folder = make_folder(mesh, own_store())
-    with locked(folder):
-        if not modes_in(folder):
-            secret.save(os.path.join(folder, SECRET_FILE), overwrite=True)
+    has_joined = False
+    with suppress(KeyFileError):  # This account may not be allowed to read the machine's membership.
+        has_joined = bool(stored_modes(mesh))
+    if not has_joined:
+        folder = make_folder(mesh, own_store())
+        with locked(folder):
+            if not modes_in(folder):
+                secret.save(os.path.join(folder, SECRET_FILE), overwrite=True)
     # Others have this secret now, so the account must not return to it after `covey leave`.
     with suppress(OSError), resolved(secret.path, follow=False) as entry:
         os.unlink(entry.name, dir_fd=entry.folder)

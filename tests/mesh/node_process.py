@@ -1,9 +1,9 @@
 """Runs a covey node in its own process, controlled by JSON lines on standard input and output.
 
-Usage: `node_process.py NAME [KEY=VALUE...]`. The keys `mesh`, `interface` (repeatable), `seeds`, `gossip_bind`,
-`gossip_connect`, `discover`, `evasive` and `expired` are arguments of `covey.Node`. So are `secret` (a file),
-`authority` (a folder), `pinned` (DIRECTORY,KEYS), `etcd` (a URL) and `relay` (`no` disables it). Any other key becomes
-a header.
+Usage: `node_process.py NAME [KEY=VALUE...]`. The keys `mesh`, `trust`, `interface` (repeatable), `seeds`,
+`gossip_bind`, `gossip_connect`, `discover`, `evasive` and `expired` are arguments of `covey.Node`. So are `secret` (a
+file), `authority` (a folder), `pinned` (DIRECTORY,KEYS), `etcd` (a URL) and `relay` (`no` disables it). Any other key
+becomes a header.
 
 The node starts at once and prints `{"event": "ready", "uuid": ..., "topics_port": ...}`. Each request is a line `{"id":
 1, "op": ...}` with one of these operations::
@@ -289,7 +289,7 @@ def main() -> None:
             options["trust"] = Pinned(*value.split(","))
         elif key == "etcd":
             options[key] = EtcdStore((value,))
-        elif key in ("mesh", "gossip_bind", "ports"):
+        elif key in ("mesh", "gossip_bind", "ports", "trust"):
             options[key] = value
         elif key in ("seeds", "gossip_connect", "discover"):
             options[key] = [word for word in value.split(",") if word]

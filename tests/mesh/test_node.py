@@ -345,13 +345,6 @@ async def test_garbage_and_half_open_connections_do_not_affect_peers(enter: Fact
     assert [peer.name for peer in a.peers()] == ["b"]
 
 
-async def test_an_open_mesh_logs_one_warning(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.WARNING)
-    async with Node("a", mesh="lab", interface=loopback):
-        pass
-    assert [record.levelname for record in caplog.records if "unprotected" in record.message] == ["WARNING"]
-
-
 async def test_a_secret_mesh_logs_no_warning(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
     async with Node("a", mesh="lab", secret=Secret.generate(), interface=loopback):
@@ -423,7 +416,7 @@ def test_values_beyond_the_limits_of_zre_are_refused() -> None:
 
 def test_the_default_name_contains_the_host_name() -> None:
     assert Node().name
-    assert "open mesh 'covey'" in repr(Node())
+    assert "protected mesh 'covey'" in repr(Node())
 
 
 async def test_cancelling_the_body_leaves_the_node_and_says_goodbye(loopback: str) -> None:
@@ -457,7 +450,7 @@ async def test_wall_clock_changes_do_not_affect_liveness(
     for jump in (86_400, -86_400, 31_536_000, 0):
         monkeypatch.setattr(time, "time", lambda jump=jump: true_time() + jump)
         monkeypatch.setattr(time, "time_ns", lambda jump=jump: true_ns() + jump * 10**9)
-        async with Node("guest", mesh="lab", secret=secret, interface=loopback) as guest:
+        async with Node("guest", mesh="lab", trust=secret or "open", interface=loopback) as guest:
             await asyncio.gather(*(node.wait_for_peers(2, timeout=60) for node in (a, b, guest)))
         for events in (a_events, b_events):
             async with asyncio.timeout(60):

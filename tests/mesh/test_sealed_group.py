@@ -50,7 +50,7 @@ async def test_members_exchange_keys_in_hidden_whispers_and_read_each_other(loop
 
 async def test_an_open_mesh_has_no_sealed_groups() -> None:
     with pytest.raises(OptionError, match="secret"):
-        Node("a").sealed_group("weather")
+        Node("a", trust="open").sealed_group("weather")
 
 
 @pytest.mark.parametrize(

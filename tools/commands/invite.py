@@ -6,13 +6,15 @@ import asyncio
 import functools
 import os
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import click
+from click.core import ParameterSource
 from msgspec.structs import replace
 
-from covey.mesh.environment import TEST_INTERFACES, in_test_network, read_trust
+from covey.mesh.environment import TEST_INTERFACES, in_test_network, load_credentials, read_trust
 from covey.mesh.port_range import PortRange, read_ports
 from covey.mesh.trust.choice import TrustOptions, chosen_mode
 from covey.security.member_files import (
@@ -28,9 +30,11 @@ from covey.security.member_files import (
     seeds_in,
     stored_modes,
 )
+from covey.security.own_secret import make_membership
 from covey.security.secret import Secret
 from covey.security.trust.certificate import document_text
 from covey.security.trust.membership import MEMBERSHIP_TITLE, JoinRequest
+from covey.system.accounts import direct_invoking_uid
 from covey.system.files import locked
 from covey.system.shell import shell_command
 from covey.tools.advice import printable
@@ -44,7 +48,7 @@ from covey.tools.certificates import (
     report_withdrawn,
 )
 from covey.tools.durations import Duration
-from covey.tools.membership import backup_suffix, certificate_for, report_restart
+from covey.tools.membership import backup_suffix, certificate_for
 from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument, ports_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.pairing.channel import PairingChannel
@@ -70,7 +74,7 @@ _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service
     show_envvar=True,
     help="The mesh's secret. Default: where `covey join` puts it.",
 )
-@click.option("--new", "is_new", is_flag=True, help="Start a new mesh: create its secret here.")
+@click.option("--new", "is_new", is_flag=True, help="Create a new secret, instead of sharing this account's.")
 @click.option(
     "--replace",
     "replaces",
@@ -132,10 +136,11 @@ def command(
     """Let a new machine join a mesh with a short code.
 
     Prints the command for the new machine, and waits up to ten minutes for it to join. The code is valid for
-    one machine and one attempt.
+    one machine and one attempt. If this account has not joined the mesh, it shares its own secret, and programs that
+    are running on both machines meet within seconds.
 
-    To remove a machine from a mesh with a secret, use --new --replace, run `covey join CODE --replace` on each machine
-    that stays, and restart all programs.
+    To remove a machine from a mesh with a secret, use --new --replace, and run `covey join CODE --replace` on each
+    machine that stays.
     """
     approval = None
     if replaces and not is_new:
@@ -156,6 +161,7 @@ def command(
         offer = SecretOffer(mesh)
         interfaces = TEST_INTERFACES
     offer.check()
+    secret = None
     if approval is None:
         if replaces:
             secret = _replace_secret(secret_file, mesh, store)
@@ -165,11 +171,23 @@ def command(
             secret = _load_secret(secret_file, mesh, store)
         offer = replace(offer, secret=secret.text())
     rendezvous_points = _rendezvous_points(offer, approval)
-    return run_interruptible(
-        lambda: _invite(
-            offer, approval, interfaces, port or read_ports(ports), rendezvous_points, as_json=as_json
-        )
+    own_ports = port or read_ports(ports)
+    join = functools.partial(_join_command, store=store, replaces=replaces)
+    status = run_interruptible(
+        lambda: _invite(offer, approval, interfaces, own_ports, rendezvous_points, join, as_json=as_json)
     )
+    # Only now, so that a refused invitation leaves this account free to join the other machine's mesh.
+    if status == 0 and secret is not None:
+        make_membership(mesh, secret)
+    return status
+
+
+def _join_command(code: str, *, store: Store, replaces: bool) -> str:
+    """Return the command with which the other machine stores the membership in the same way as this one."""
+    command = f"covey join {code}" + (" --replace" if replaces else "")
+    if store.scope != "machine":
+        return command
+    return f"{command} --system" if direct_invoking_uid() is None else f"sudo {command} --system"
 
 
 def _stored_seeds(mesh: str, store: Store) -> tuple[str, ...]:
@@ -233,15 +251,14 @@ def _replace_secret(given: str | None, mesh: str, store: Store) -> Secret:
     secret = Secret.generate()
     with locked(os.path.dirname(os.path.abspath(path))):
         backup = path + backup_suffix([path])
-        # The file is overwritten, not moved: it keeps its owner, and no starting node finds the mesh open.
+        # The file is overwritten, not moved: it keeps its owner, and no starting node finds it missing.
         Secret.load(path).save(backup)
         secret.save(path, overwrite=True)
     write_notice(f"replaced the secret of {mesh}: {path}; the old one is in {backup}")
     write_notice(
-        "each machine that stays needs the new one: covey join CODE --replace; "
+        f"each machine that stays needs the new one: {_join_command('CODE', store=store, replaces=True)}; "
         f"for further codes: covey invite{_source_options(given, mesh, store)}"
     )
-    report_restart(mesh)
     if given is None:
         report_access(store, mesh)
     return secret
@@ -273,16 +290,13 @@ def _load_secret(path: str | None, mesh: str, store: Store) -> Secret:
             raise click.UsageError(
                 f"the mesh {mesh!r} has an authority; invite on the machine that has its folder, with --authority DIR"
             )
-        others = membership_advice(mesh, for_python=False)
-        problem = f"this account has no secret for the mesh {mesh!r}" + (f"; {others}" if others else "")
-        if (
-            others and mesh == DEFAULT_MESH
-        ):  # --mesh was probably forgotten, and --new would create a second mesh.
-            raise click.UsageError(problem)
-        raise click.UsageError(
-            f"{problem}. For a new mesh: "
-            f"covey invite --new{mesh_argument(mesh)}; for an existing one: --secret-file FILE, or --authority DIR"
-        )
+        is_named = click.get_current_context().get_parameter_source("mesh") is not ParameterSource.DEFAULT
+        if not is_named and (others := membership_advice(mesh, for_python=False)):
+            # --mesh was probably forgotten, and the other machine would join a second mesh.
+            raise click.UsageError(f"this account has not joined the mesh {mesh!r}; {others}")
+        secret = load_credentials(TrustOptions("secret", is_own=True), mesh)
+        assert isinstance(secret, Secret)
+        return secret
     return Secret.load(path or secret_path(mesh))
 
 
@@ -345,6 +359,7 @@ async def _invite(
     interfaces: tuple[str, ...],
     port: int | PortRange,
     rendezvous_points: list[SeedRendezvous],
+    join_command: Callable[[str], str] = "covey join {}".format,
     *,
     as_json: bool,
 ) -> int:
@@ -360,7 +375,7 @@ async def _invite(
         return name if approval is None or approval.name is None else approval.name
 
     async with Invitation(interfaces, welcome, rendezvous_points, port=port) as invitation:
-        _print_codes(invitation, offer.mesh, rendezvous_points, as_json=as_json)
+        _print_codes(invitation, offer.mesh, rendezvous_points, join_command, as_json=as_json)
         try:
             with suppress(TimeoutError):
                 await asyncio.wait_for(invitation.joined(), _CODE_LIFETIME)
@@ -380,7 +395,12 @@ async def _invite(
 
 
 def _print_codes(
-    invitation: Invitation, mesh: str, rendezvous_points: list[SeedRendezvous], *, as_json: bool
+    invitation: Invitation,
+    mesh: str,
+    rendezvous_points: list[SeedRendezvous],
+    join_command: Callable[[str], str],
+    *,
+    as_json: bool,
 ) -> None:
     for refusal in invitation.refusals.values():
         write_notice(str(refusal))
@@ -393,9 +413,9 @@ def _print_codes(
     if as_json:
         write_json({"mesh": mesh, "codes": codes})
         return
-    write_line(f"on the new machine, within ten minutes: covey join {codes[0]}")
+    write_line(f"on the new machine, within ten minutes: {join_command(codes[0])}")
     for code in codes[1:]:
-        write_line(f"{'if it is in another network:':>39} covey join {code}")
+        write_line(f"{'if it is in another network:':>39} {join_command(code)}")
 
 
 def _unconfirmed_text(recipient: str, approval: _Approval | None) -> str:

@@ -13,7 +13,8 @@ from msgspec.structs import asdict
 
 from covey.errors import KeyFileError, ProtocolError
 from covey.mesh.environment import TEST_INTERFACES, in_test_network
-from covey.security.member_files import Store, make_folder
+from covey.security.member_files import SECRET_FILE, Store, make_folder
+from covey.security.secret import Secret
 from covey.security.trust.authority import (
     MEMBERSHIP_FILE,
     REQUEST_FILE,
@@ -138,11 +139,29 @@ def _report_joined(joined: NewMember, store: Store, *, replace: bool, as_json: b
         if joined.former:
             write_notice(f"the previous membership was moved to {printable(joined.former)}")
         write_line(printable(f"{store.holder} is a member of the mesh {joined.mesh!r}"))
-    if replace:  # Even without a backup, programs may be running with the machine's membership.
-        report_restart(joined.mesh)
+    if replace:
+        _report_remaining_access(joined)
     report_access(store, joined.mesh)
     if not as_json:
         write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
+
+
+def _report_remaining_access(joined: NewMember) -> None:
+    """Say where former members still have access after a membership was replaced."""
+    from covey.tools.pairing.exchange import different_memberships, replace_command
+
+    had_authority = joined.former and not os.path.basename(joined.former).startswith(SECRET_FILE)
+    if joined.trust != "secret" or had_authority:  # Running nodes follow only from one secret to another.
+        report_restart(joined.mesh)
+    if joined.trust != "secret":
+        return
+    for store in different_memberships(joined.mesh, Secret.load(joined.path)):
+        write_notice(
+            printable(
+                f"{store.holder} may still have the old secret, which lets former members in; "
+                f"with a new code, replace it too: {replace_command(store)}"
+            )
+        )
 
 
 def _folder_options(command: Any) -> Any:

@@ -76,7 +76,7 @@ def command(name: str | None, mesh: str | None, *, system: bool, yes: bool, as_j
         if (other := find_store(mesh)) is not None:
             notice = f"new nodes use the membership of {other.holder}, in {other.folder(mesh)}"
         else:
-            notice = f"from now on, new nodes of a mesh named {mesh!r} are open and unencrypted"
+            notice = f"from now on, new nodes of a mesh named {mesh!r} are private to this account"
         write_notice(printable(notice))
 
 

@@ -21,7 +21,7 @@ def credentials(name, mode, folder):
         return {"secret": covey.Secret.load(folder / "secret")}
     if mode == "pinned":
         return {"trust": covey.Pinned(folder / "pinned", folder / "keys" / f"{name}.secret")}
-    return {"trust": covey.Authority(folder / name)} if mode == "authority" else {}
+    return {"trust": covey.Authority(folder / name)} if mode == "authority" else {"trust": "open"}
 
 
 async def until(condition):

@@ -19,6 +19,6 @@ def security_mode(request: pytest.FixtureRequest) -> str:
 def options(security_mode: str, tmp_path: Path) -> list[str]:
     """Node arguments for one mesh."""
     if security_mode == "open":
-        return ["mesh=lab"]
+        return ["mesh=lab", "trust=open"]
     Secret.generate().save(tmp_path / "secret")
     return ["mesh=lab", f"secret={tmp_path / 'secret'}"]

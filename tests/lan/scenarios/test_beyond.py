@@ -48,7 +48,7 @@ def trust(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, list[str]
             for name in names:
                 ca.member(name)
             return {name: [f"authority={tmp_path / name}"] for name in names}
-    return {name: ["mesh=lab"] for name in names}
+    return {name: ["mesh=lab", "trust=open"] for name in names}
 
 
 @pytest.fixture

@@ -105,7 +105,7 @@ def cut(world, link):
 async def test_traffic_moves_to_a_new_cable(world, tmp_path, mode):
     authority, secret = CertificateAuthority(tmp_path), covey.Secret.generate()
     options = {
-        "open": lambda _name: {},
+        "open": lambda _name: {"trust": "open"},
         "secret": lambda _name: {"secret": secret},
         "authority": lambda name: {"trust": authority.member(name)},
     }

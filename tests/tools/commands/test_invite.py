@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import pytest
 
@@ -54,6 +56,40 @@ async def test_a_new_machine_gets_the_secret_by_a_code(machine, tmp_path):
     assert ours == theirs
 
 
+async def test_an_own_secret_becomes_a_membership_only_once_it_was_accepted(machine, tmp_path):
+    member = tmp_path / "cellar/covey/covey/secret"
+    member.parent.mkdir(parents=True)
+    covey.Secret.generate().save(member)
+    inviting, (code,) = await invite(machine)
+    status, _, errors = await outcome(await machine("cellar", "join", code))
+    assert (status, "run here: covey invite." in errors) == (2, True)
+    assert (await outcome(inviting))[0] == 2
+    assert not (tmp_path / "kitchen/covey/covey").exists()
+
+    (own,) = (tmp_path / "kitchen/covey/.own").glob("[!.]*")
+    secret = covey.Secret.load(own)
+    inviting, (code,) = await invite(machine)
+    assert (await outcome(await machine("garage", "join", code)))[0] == (await outcome(inviting))[0] == 0
+    for name in ("kitchen", "garage"):
+        assert covey.Secret.load(tmp_path / name / "covey/covey/secret") == secret
+    assert not own.exists()
+
+
+async def test_the_printed_command_is_complete(machine):
+    inviting = await machine("kitchen", "invite", "--new", "--replace", "--system")
+    assert (await inviting.readline()).endswith(" --replace --system")
+
+
+async def test_join_refuses_to_replace_another_membership_than_the_one_in_use(machine, tmp_path):
+    path = Path(os.environ["COVEY_SYSTEM_DIR"], "lab", "secret")
+    path.parent.mkdir(parents=True)
+    covey.Secret.generate().save(path)
+    _, (code,) = await invite(machine, "--new", "--mesh", "lab", "--secret-file", str(tmp_path / "new"))
+    status, _, errors = await outcome(await machine("cellar", "join", code, "--replace"))
+    assert (status, "sudo covey join CODE --replace --system" in errors) == (2, True)
+    assert not (tmp_path / "cellar/covey").exists()
+
+
 async def test_a_wrong_code_invalidates_the_invitation(machine, tmp_path):
     inviting, (code,) = await invite(machine, "--new", "--mesh", "lab")
     number, *words = code.split("-")
@@ -74,7 +110,7 @@ async def test_replace_keeps_a_backup_of_the_previous_secret(machine, tmp_path):
     status, output, errors = await outcome(await machine("cellar", "join", code, "--replace", "--json"))
     assert status == 0, errors
     assert covey.Secret.load(json.loads(output)["former"]) == former
-    assert "restart all running programs" in errors
+    assert "restart" not in errors
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
@@ -88,7 +124,7 @@ async def test_new_with_replace_replaces_the_secret_and_keeps_a_backup(machine, 
     assert (status, "--replace" in errors, covey.Secret.load(path)) == (2, True, former)
     inviting, (code,) = await invite(machine, *options, "--replace")
     await outcome(await machine("cellar", "join", code))
-    assert "restart all running programs" in (await outcome(inviting))[2]
+    assert "covey join CODE --replace" in (await outcome(inviting))[2]
     assert covey.Secret.load(tmp_path / "cellar/covey/lab/secret") == covey.Secret.load(path) != former
     assert [covey.Secret.load(backup) for backup in path.parent.glob("secret.*")] == [former]
 
@@ -131,9 +167,12 @@ async def test_machines_in_other_networks_join_at_a_seed(machine, tmp_path, loop
         assert (await outcome(inviting))[0] == 0
 
 
-async def test_without_a_secret_it_explains_how_to_create_one(machine):
+async def test_a_member_of_another_mesh_is_reminded_of_it(machine, tmp_path):
+    path = tmp_path / "kitchen/covey/lab/secret"
+    path.parent.mkdir(parents=True)
+    covey.Secret.generate().save(path)
     status, _, errors = await outcome(await machine("kitchen", "invite"))
-    assert (status, "covey invite --new" in errors) == (2, True)
+    assert (status, "select it with --mesh lab" in errors) == (2, True)
 
 
 async def test_certificate_options_need_an_authority(machine):

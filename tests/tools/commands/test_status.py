@@ -34,7 +34,7 @@ def command(capsys, monkeypatch):
 
 
 def test_status_shows_each_membership_and_leave_removes_it(command, tmp_path):
-    assert "open and unencrypted" in command("status")
+    assert "private to this account" in command("status")
     command("invite --new")
     command("invite --new --system")
     folder = user_store().folder("farm")
@@ -51,7 +51,7 @@ def test_status_shows_each_membership_and_leave_removes_it(command, tmp_path):
     assert "use the membership of this machine" in command("leave")
     assert "covey leave --system covey" in command("leave", 2)
     assert "already a member" in command("invite --new", 2)
-    assert "open and unencrypted" in command("leave --system")
+    assert "private to this account" in command("leave --system")
     assert "there is one of 'broken', 'farm'" in command("leave lab", 2)
     command("leave farm")
     command("leave --mesh broken")
