@@ -149,11 +149,6 @@ def find_codec(kind: type) -> _Codec:
     return codec
 
 
-def without_bom(json: bytes) -> bytes:
-    """Remove the byte order mark with which programs on Windows begin JSON (RFC 8259, section 8.1)."""
-    return json[len(BOM_UTF8) :] if json[: len(BOM_UTF8)] == BOM_UTF8 else json
-
-
 def text_encoding(text: bytes) -> EncodingName:
     """Detect the encoding of user input or `ANY` data: JSON if it is valid, else text if it is UTF-8, else bytes."""
     for encoding in (Encoding.JSON, Encoding.TEXT):
@@ -194,7 +189,7 @@ def _decode_any(data: bytes, kind: Any) -> Any:
     if kind is bytes:
         return data  # As JSON, a string would be decoded from base64.
     try:
-        return decode_value(Encoding.JSON, without_bom(data), kind)
+        return decode_value(Encoding.JSON, data.removeprefix(BOM_UTF8), kind)
     except InvalidValue:
         for encoding in (Encoding.TEXT, Encoding.BYTES):
             with suppress(InvalidValue):
@@ -398,7 +393,7 @@ def parse_value(encoding: int, data: bytes, kind: Any) -> Any:
 
 def _parse_record(text: bytes, kind: Any, refusal: InvalidValue) -> Any:
     """Return the model or dataclass whose JSON is `text`. Other text raises `refusal`, the error for it as text."""
-    text = without_bom(text)
+    text = text.removeprefix(BOM_UTF8)
     try:
         value = decode_value(Encoding.JSON, text, kind)
     except InvalidValue:

@@ -12,6 +12,7 @@ MQTT clients could not tell those two substitutes from values, so `typed_payload
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
@@ -23,7 +24,7 @@ from covey.errors import InvalidValue
 from covey.logs import get_logger
 
 from .arrays import array_items
-from .codec import Encoding, decode_value, encode_value, without_bom
+from .codec import Encoding, decode_value, encode_value
 
 _log = get_logger(__name__)
 
@@ -152,7 +153,7 @@ def value_payload(value: object) -> bytes:
 def compact_json(data: bytes) -> bytes | None:
     """Return JSON without whitespace, or None if it is invalid. Numbers and strings keep their spelling."""
     try:
-        return msgspec.json.format(without_bom(data).decode(), indent=-1).encode()
+        return msgspec.json.format(data.removeprefix(BOM_UTF8).decode(), indent=-1).encode()
     except (ValueError, RecursionError):
         return None
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import zlib
 from array import array
+from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
 from math import inf
 from struct import Struct
@@ -19,7 +20,7 @@ from mcap.records import Channel, McapRecord, Schema
 
 from covey.mesh.topics.message import all_properties, attributes_of
 from covey.mesh.topics.properties import DELETED
-from covey.mesh.values.codec import Encoding, text_encoding, without_bom
+from covey.mesh.values.codec import Encoding, text_encoding
 
 from .formats import (
     DELETIONS,
@@ -208,9 +209,10 @@ class ChunkBuilder:
             data = message.data
             sender = message.sender
             if encoding == _ANY:
-                encoding = Encoding[text_encoding(without_bom(data)).upper()]
+                content = data.removeprefix(BOM_UTF8)
+                encoding = Encoding[text_encoding(content).upper()]
                 if encoding == Encoding.JSON:
-                    data = without_bom(data)
+                    data = content
             form = RAW
             is_slow = len(data) >= _MAX_ALWAYS_CONVERTED and encoding == Encoding.MSGPACK
             is_out_of_time = is_slow and monotonic() >= until

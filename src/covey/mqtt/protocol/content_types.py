@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from encodings import normalize_encoding
 from encodings.aliases import aliases
 
 from covey.errors import InvalidValue
-from covey.mesh.values.codec import EncodingName, without_bom
+from covey.mesh.values.codec import EncodingName
 from covey.mesh.values.json_values import compact_json
 
 _FORM = "application/x-www-form-urlencoded"
@@ -23,7 +24,7 @@ def decode_content(content_type: str, body: bytes) -> tuple[EncodingName, bytes]
     if media_type.endswith(("/json", "+json")):
         if compact_json(body) is None:
             raise InvalidValue("The body is not valid JSON.")
-        return "json", without_bom(body)
+        return "json", body.removeprefix(BOM_UTF8)
     if media_type.startswith("text/"):
         try:
             return "text", body.decode(_charset_in(parameters)).encode()
