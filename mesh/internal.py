@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
+
+from covey.errors import IncompleteResult
+from covey.logs import get_logger
 
 from .topics.encoding import encode_message
 
@@ -14,6 +17,8 @@ if TYPE_CHECKING:
     from .node import Node
     from .topics.confirmations import Holder
     from .topics.message import TopicMessage
+
+_log = get_logger(__name__)
 
 
 def event_loop_of(node: Node) -> asyncio.AbstractEventLoop:
@@ -38,24 +43,29 @@ async def ping_publishers(node: Node, topic: str, timeout: float) -> frozenset[U
 
 
 async def current_values(
-    node: Node,
-    pattern: str,
-    timeout: float,
-    *,
-    exact: bool = False,
-    includes_plain: bool = False,
-    own: bool = True,
+    node: Node, pattern: str, timeout: float, *, exact: bool = False, own: bool = True
 ) -> list[TopicMessage[Any]]:
-    """Like `Node.get`, but return only the deletions and the current value of each topic.
+    """Like `Node.get`, but return only the deletions and the current value of each topic, even if some are missing.
 
-    With `includes_plain`, a newer message that a keeper has stored without `keep` takes its place. Without `own`,
-    the node's own kept values are left out.
+    Without `own`, the node's own kept values are left out.
     """
     running = node._authorize_pattern("subscribe", pattern)
-    options = {"exact": exact, "includes_plain": includes_plain, "only_current": True, "own": own}
-    return await running.topics.get(
-        pattern, None, timeout, round_trip=running.members.longest_round_trip, **options
-    )
+    options = {
+        "exact": exact,
+        "only_current": True,
+        "own": own,
+        "round_trip": running.members.longest_round_trip,
+    }
+    return await even_if_incomplete(running.topics.get(pattern, None, timeout, **options))
+
+
+async def even_if_incomplete(lookup: Awaitable[list[TopicMessage[Any]]]) -> list[TopicMessage[Any]]:
+    """Return the values that a lookup has found, for a caller that gets the others later or can do without them."""
+    try:
+        return await lookup
+    except IncompleteResult as error:
+        _log.warning("%s", error)
+        return error.partial
 
 
 async def ask_keepers(node: Node, pattern: str, timeout: float, *, exact: bool) -> list[TopicMessage[Any]]:

@@ -194,6 +194,10 @@ class Trust(MediaCodecs, ABC):
 
         return UNRESTRICTED
 
+    def permissions_before_expiry(self, public_key: bytes) -> Permissions:
+        """Like `permissions_of`, but the expiry of a certificate does not count."""
+        return self.permissions_of(public_key)
+
     def certificate_of(self, public_key: bytes | None) -> Certificate | None:
         """Return the certificate of the owner of a key, if it is known and valid; None means this node."""
         return None

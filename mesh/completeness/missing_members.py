@@ -79,8 +79,7 @@ class MissingMembers:
         self._planned_topics: set[str] = set()
         self._evasive: set[int] = set()
         self._silent: set[int] = set()
-        """The fingerprints of those that others have found to be evasive, and of those among them that have never
-        published."""
+        """The fingerprints of those that others have found to be evasive, and of those that have never published."""
 
     @property
     def _providers(self) -> ProviderQueries:
@@ -169,9 +168,26 @@ class MissingMembers:
                 self._unmet.discard(member)
             elif listing.standing is Standing.RECIPIENT and (trust is None or trust.may_admit(listing.uuid)):
                 recipients[listing.uuid] = listing.name or listing.uuid.hex
-        if self._deadlines.now() > self._deadlines.started_at + _SHORT_PROGRAM:
+        if not self._is_new():
             self._unmet -= unanswered  # Informants that never answer would delay every call for good.
         return recipients, unnamed + len(unanswered & self._census.missing(peers))
+
+    def count_possible_holders(self) -> int:
+        """Return how many members of the census have never answered, without those that have never published."""
+        if not self._is_new():
+            return 0
+        peers = self._connections.table.peers
+        named = self._census.missing(peers)
+        unnamed = self._census.count_missing(peers) - len(named)
+        return unnamed + len((named | self._unmet) - self._silent)
+
+    async def check_unmet(self) -> None:
+        """Forget the members of the closed census that have exited since."""
+        if self._is_new() and self._unmet - self._silent:
+            await self.find_recipients("", ())
+
+    def _is_new(self) -> bool:
+        return self._deadlines.now() <= self._deadlines.started_at + _SHORT_PROGRAM
 
     def ask_and_check_dispensable(self, *, spares_evasive: bool) -> bool:
         """Ask about the missing members; return whether there are some, but only such that `get` can do without.
@@ -187,7 +203,7 @@ class MissingMembers:
         if self._connections.announcer.being_verified():
             return False  # A node is about to enter.
         missing = self._fingerprints()
-        spared = self._evasive if spares_evasive else self._silent
+        spared = self._evasive if spares_evasive else self._evasive & self._silent
         return bool(missing) and spared.issuperset(missing)
 
     def has_unverified(self) -> bool:
@@ -272,10 +288,12 @@ class MissingMembers:
         if trust is not None and not trust.may_admit(uuid):
             self._rule_out(uuid)
             return
+        if MemberState.SILENT in state:
+            self._silent.add(fingerprint(uuid))
+        else:
+            self._silent.discard(fingerprint(uuid))
         if MemberState.EVASIVE in state:
             self._evasive.add(fingerprint(uuid))
-            if MemberState.SILENT in state:
-                self._silent.add(fingerprint(uuid))
             self._on_change()
         if not self._census.wants_only_subscribers:
             return

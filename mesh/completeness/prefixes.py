@@ -221,7 +221,7 @@ class PrefixQueries:
         header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
         timing = record.path.timing
         is_late = is_evasive or timing.is_slow
-        is_informative = bool(header) or is_late or self.has_pins
+        is_informative = bool(header) or is_late or record.is_silent or self.has_pins
         if not is_informative:
             return
 

@@ -171,6 +171,17 @@ class Completeness:
         gaps = [gap for gap in self._check(self._deadlines.now()) if gap.is_certain]
         return Unheard(self._reasons(gaps, includes_overdue=includes_overdue), members)
 
+    def unheard_holders(self) -> str:
+        """Return which members have never answered this new node, although they may hold values; empty for none."""
+        unheard = self.unheard()
+        if not self._connections.table.peers:
+            return "; ".join(unheard.reasons)
+        if self._census.has_arrived:
+            members = self.missing_members.count_possible_holders()
+        else:
+            members = unheard.members if unheard.reasons else 0
+        return f"{_count(members, 'member')} not answered" if members else ""
+
     async def unheard_providers(self, service: str, tags: Sequence[str]) -> list[str]:
         """Return the names of the unheard members that `call_all` should call; an empty one for each that may be."""
         recipients, unknown = await self.missing_members.find_recipients(service, tags)

@@ -174,7 +174,7 @@ class Members:
         """Remove all peers with a key that is no longer accepted, and close their connections."""
         for peer in self.peers_with_held():
             if peer.public_key == public_key:
-                self._connections.topics.peer_expelled(peer.uuid)
+                self._connections.topics.peer_expelled(peer.uuid, has_expired=reason == "certificate expired")
         self._connections.expel(public_key, reason)
 
     def expel_all(self) -> None:

@@ -72,7 +72,7 @@ class Authors:
         if will is None or self._subscribing.access.may_receive(author, topic.encode()):
             self._server.note_will(author, topic, will)
         if will is None and not self._may_publish(author, topic):
-            self._server.note_discarded_will(author.name, topic)
+            self._server.discard_will(author, topic)
 
     def _may_publish(self, author: Peer, topic: str) -> bool:
         if self.is_expelled(author.public_key or b""):

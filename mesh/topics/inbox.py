@@ -24,6 +24,7 @@ from covey.system.clock import ClockSteps
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.unexpected import note
 
+from ..peer import Peer
 from ..values.codec import MSGPACK, check_type, decode_value, decoder, parse_value
 from ..values.deferred import DeferredType
 from ..values.models import alternatives, is_pydantic
@@ -31,7 +32,7 @@ from .callback import CallbackRunner, check_callback
 from .dates import is_undated, sent_of
 from .ledger import Ledger
 from .losses import Losses
-from .marks import is_state
+from .marks import is_past_expiry, is_state
 from .message import Messages, T, TopicMessage
 from .message_queue import MESSAGES_LIMIT, MessageQueue
 from .pattern import TopicPattern
@@ -151,8 +152,10 @@ class Inbox(MessageQueue, Generic[T]):
         """Losses that expired messages were going to report."""
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         """Called with the UUID of a peer that was lost without a goodbye."""
-        self.answered_by: dict[UUID, str] = {}
-        """For a snapshot, the names of the peers that have begun to answer, or have exited and may have had values."""
+        self.answered_by: set[UUID] = set()
+        """For a snapshot, the peers that have begun to answer."""
+        self.lost_peers: dict[UUID, Peer] = {}
+        """For a snapshot, the peers that have exited, and may have had values."""
         self.spares_evasive = False
         """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
         self._has_warned_of_delay = False
@@ -180,7 +183,7 @@ class Inbox(MessageQueue, Generic[T]):
         self.put_many([message])
 
     def _repeat(self, message: TopicMessage[Any]) -> None:
-        if not self._ended and not self.has_expired(message):
+        if not self._ended and not self.has_expired(message) and self._is_valid(message):
             self.put(self.ledger.as_shown(message) if self.wants_current else message)
 
     def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
@@ -237,8 +240,17 @@ class Inbox(MessageQueue, Generic[T]):
         if replay.was_overtaken:
             # The gap precedes a message that the application already has, so the next one must not report it.
             self._lost_before_new.limit(0, messages[0].topic, messages[0].sender.uuid)
-        if replay.fresh:
-            self.put_many(replay.fresh, waits=waits)
+        if valid := [*filter(self._is_valid, replay.fresh)]:
+            self.put_many(valid, waits=waits)
+
+    def _is_valid(self, message: TopicMessage[Any]) -> bool:
+        """Return whether to deliver a message that is not live, and count it if its MQTT expiry has passed.
+
+        A reader that compares values itself gets it anyway, because it still replaces older ones.
+        """
+        is_expired = bool(message._properties) and self.wants_current and is_past_expiry(message)
+        self.expired += is_expired
+        return not is_expired
 
     @property
     def wants_stored(self) -> bool:
@@ -253,14 +265,14 @@ class Inbox(MessageQueue, Generic[T]):
             is_admitted = self.ledger.admit_history(message)
         else:
             is_admitted = self.ledger.admit_stored(message, position)
-        if is_admitted:
+        if is_admitted and self._is_valid(message):
             self.put_many([message], waits=True)
 
     def put_retained(self, copy: TopicMessage[Any], *, is_writer_running: bool) -> None:
         """Queue a keeper's copy of a value of `retain` if the ledger admits it; see `Ledger.admit_retained`."""
         if not self.wants_stored:
             self.put_stored(copy)
-        elif self.ledger.admit_retained(copy, is_writer_running=is_writer_running):
+        elif self.ledger.admit_retained(copy, is_writer_running=is_writer_running) and self._is_valid(copy):
             # A reader that compares values itself must know that this one comes from a keeper.
             self.put_many([self.ledger.as_shown(copy) if self.wants_current else copy], waits=True)
 

@@ -11,7 +11,7 @@ old value. Any other delivers it, because a program may want the value of each s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -39,13 +39,16 @@ from .marks import (
     MQTT_RETAIN,
     as_last_words,
     author_of,
+    deletion_of,
     is_deletion,
     is_empty_will,
+    is_kept_by_sender,
     is_last_words,
     is_presumed,
     is_restored,
     is_retained,
     is_state,
+    is_value,
     postponed,
 )
 from .message import TopicMessage, all_properties
@@ -230,6 +233,8 @@ class Ledger:
         state = self._touch(message.topic)
         if is_deletion(message):
             is_admitted = self._delete(state, message) or not self.holds_values
+        elif not is_state(message) and state.current is not None and is_value(state.current):
+            is_admitted = False  # This keeper lacks the value, or is of an earlier release.
         else:
             ends_nothing = self.holds_values and state.current is None and is_empty_will(message)
             is_added = not self._is_succeeded(state, message) and self._add(state, message)
@@ -259,6 +264,12 @@ class Ledger:
         state = self._states.get(hash(topic))
         values = [] if state is None else state.values
         return any(value.publisher.uuid == publisher and is_presumed(value) for value in values)
+
+    def kept_values(self) -> Iterator[_Message]:
+        """Yield the recorded values that their senders keep."""
+        return (
+            value for state in self._states.values() for value in state.values if is_kept_by_sender(value)
+        )
 
     def _has_earlier_date(self, copy: _Message) -> bool:
         """Return whether a value was ranked by an earlier date, which a keeper has corrected since."""
@@ -309,6 +320,28 @@ class Ledger:
             self._rewind(state, will)
         self._apply_limits()
         return will if is_admitted else None
+
+    def discard_will(self, will: _Message, witness: Peer) -> _Message | None:
+        """Record and return the deletion that takes the place of last words whose author has lost its permission.
+
+        There is none unless the author's own value is current. `witness` is named as its sender.
+        """
+        state = self._states.get(hash(will.topic))
+        author = will.publisher
+        if state is None or state.current is None or state.current is not state.value_of(author.uuid):
+            return None
+        deletion = msgspec.structs.replace(
+            deletion_of(state.current),
+            topic=will.topic,
+            sender=witness,
+            _publisher=author,
+            kept=True,
+            stored=True,
+        )
+        self._present.discard(author.uuid)
+        self._presumed_dead.setdefault(author.uuid, set())
+        self._delete(state, deletion)
+        return deletion
 
     def _is_succeeded(self, state: _State, message: _Message) -> bool:
         """Return whether a message is last words that would replace the value of a successor."""
@@ -445,6 +478,12 @@ class Ledger:
         hidden_topics = self._presumed_dead.pop(publisher)
         for state in self._states.values():
             self._remove(state, lambda value: value.publisher.uuid == publisher and is_last_words(value))
+            if (
+                state.deletion is not None
+                and state.deletion.stored
+                and state.deletion.publisher.uuid == publisher
+            ):
+                state.deletion = None  # It may have taken the place of discarded last words.
         for topic in sorted(hidden_topics):
             # It cannot repeat these values, so a keeper's copy must count as new.
             self._remove(self._touch(topic), lambda value: value.publisher.uuid == publisher)
@@ -503,6 +542,8 @@ class Ledger:
                 self._schedule_repeat(state.current)
             return True
         rivals = state.values
+        if previous is not None and not is_state(previous) and is_value(message):
+            rivals = [*filter(is_state, rivals)]  # A stored event only stands in for a missing value.
         if is_undated(sent_of(message)):
             if previous is not None and self._has_vanished_before(previous, message):
                 # The values that it has replaced must not take its place, unless new readers get them too.

@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -15,7 +15,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey import timeouts, timers
-from covey.errors import OptionError, ProtocolError
+from covey.errors import IncompleteResult, OptionError, ProtocolError
 from covey.logs import get_logger
 from covey.security.mechanism import Security
 from covey.values import Value
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from .inbox import Inbox
     from .publishing.batching import Batcher
     from .storage.keeper import Keeper
+    from .subscribing.holders import Holders
+    from .subscribing.snapshot import Collection
     from .subscribing.traffic import TrafficWatch
     from .subscription import Subscription
 
@@ -347,13 +349,29 @@ class Topics:
         """Implement `Node.get`; the options are those of `collect`."""
         from .subscribing.snapshot import collect
 
-        async def fill(snapshot: Inbox[Any]) -> None:
+        async def fill(snapshot: Collection) -> None:
             await self.publication.stored.fill(snapshot, self._subscribing)
+            snapshot.has_own = True
             await self._host.wait_for_publishers(snapshot)
+            snapshot.has_searched = True
             await self._subscribing.wait_complete(snapshot)
-            self._subscribing.warn_if_truncated(snapshot)
 
-        return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout, **options)
+        hooks = self._open, self._close, fill, self._why_incomplete
+        return await collect(pattern, *hooks, since=since, timeout=timeout, **options)
+
+    def _why_incomplete(self, snapshot: Collection) -> str:
+        if not snapshot.has_own:
+            return "this node's keeper has not sent all"
+        unheard = self._host.unheard_holders()
+        if not (unheard or snapshot.has_searched):
+            unheard = "this node is still looking for its peers"
+        return self._holders.why_incomplete(snapshot, self.publication.stored.patterns, unheard)
+
+    @cached_property
+    def _holders(self) -> Holders:
+        from .subscribing.holders import Holders
+
+        return Holders(self._subscribing)
 
     @property
     def has_keepers(self) -> bool:
@@ -377,7 +395,12 @@ class Topics:
             await self._subscribing.wait_for_keepers(snapshot)
 
         options: dict[str, Any] = {"exact": exact, "only_current": True, "since": None}
-        return await collect(pattern, self._open, self._close, fill, timeout=_KEEPER_TIMEOUT, **options)
+        hooks = self._open, self._close, fill, lambda _snapshot: ""
+        try:
+            return await collect(pattern, *hooks, timeout=_KEEPER_TIMEOUT, **options)
+        except IncompleteResult as error:
+            _log.warning("%s", error)
+            return error.partial
 
     async def ping_publishers(self, topic: str, timeout: float) -> frozenset[UUID]:
         """Wait until all subscriptions have what was published so far, and return the publishers that do not answer.
@@ -517,21 +540,13 @@ class Topics:
         """Return the event loop's time at which a publisher's frames last showed that it is reachable."""
         return self._subscribing.heard_at(uuid)
 
-    def peer_expelled(self, uuid: UUID) -> None:
-        """Stop reading from a peer that is no longer trusted, and discard its last words. It is owed no messages."""
-        self.publication.handle_exited(uuid, has_died=False)
-        self._subscribing.peer_exited(uuid, at_once=True)
+    def peer_expelled(self, uuid: UUID, *, has_expired: bool) -> None:
+        """Stop reading from a peer that is no longer trusted. It is owed no messages.
 
-    def peer_locked_out(self, uuid: UUID) -> None:
-        """Stop exchanging messages with a peer that may lack the new secret, and discard its last words.
-
-        It may return with that secret, so both directions catch up and count their losses as after an outage.
+        The expiry of its certificate counts as its death. Otherwise its last words are discarded.
         """
-        self.publication.handle_exited(uuid, has_died=True)
-        self._subscribing.wills.remove(uuid)
-        self._subscribing.peer_exited(uuid, at_once=True, has_died=True)
-        for subscription in self._subscribing.subscriptions:
-            subscription.ledger.publisher_expelled(uuid)
+        self.publication.handle_exited(uuid, has_died=False)
+        self._subscribing.peer_exited(uuid, at_once=True, has_died=has_expired, last_seen=time.time())
 
     def reconnect_peer(self, uuid: UUID) -> None:
         """Replace the connection to a publisher, because there is a better route to it."""

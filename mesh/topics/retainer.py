@@ -17,9 +17,9 @@ from covey.errors import NotStored, StateError
 from covey.logs import get_logger
 from covey.unexpected import contained
 
-from ..headers import HEADER_MQTT
 from ..peer import Peer
 from ..values.codec import Encoding
+from .confirmations import is_broker
 from .marks import with_marks
 from .properties import DELETED, RETAINED, WAITED
 
@@ -35,7 +35,6 @@ _RETRY_PAUSE = 5.0
 """Seconds between failed attempts to find a keeper for the values that are still unconfirmed."""
 _MAX_PENDING_DELETIONS = 10_000
 """Beyond this many deletions that wait for their turn, a further one reaches only the running subscriptions."""
-_BROKER_SERVICES = "$covey/mqtt/"
 
 
 class Retainer:
@@ -167,7 +166,7 @@ class Retainer:
         return self._topics.has_keepers or any(self._may_hold(peer, topic) for peer in peers())
 
     def _may_hold(self, peer: Peer, topic: str) -> bool:
-        return self._topics.may_want(peer.uuid, topic) or _is_broker(peer)
+        return self._topics.may_want(peer.uuid, topic) or is_broker(peer)
 
     async def _confirm_deletion(
         self, topic: str, peers: Peers, deadline: Callable[[], float], *, awaits_newcomers: bool = True
@@ -249,7 +248,3 @@ class Retainer:
         return lambda: (
             now + growing.at(max((self._host.round_trip(peer.uuid) for peer in peers()), default=0.0))
         )
-
-
-def _is_broker(peer: Peer) -> bool:
-    return HEADER_MQTT in peer.headers or any(name.startswith(_BROKER_SERVICES) for name in peer.services)

@@ -231,6 +231,12 @@ class AuthorityTrust(KeyTrust):
         certificate = self._registry.certificate_of(public_key, self._now())
         return _permissions_in(certificate) if certificate is not None else _NO_PERMISSIONS
 
+    def permissions_before_expiry(self, public_key: bytes) -> Permissions:
+        known = self._registry.last_known(public_key)
+        if known is None or self._registry.refusal(known, self._now()) not in (None, Refusal.EXPIRED):
+            return _NO_PERMISSIONS
+        return _permissions_in(known)
+
     def certificate_problem(self) -> str:
         refusal = self._registry.refusal(self.certificate, self._now())
         return self._describe_refusal(refusal) if refusal is not None else ""

@@ -31,6 +31,12 @@ class CertifiedAccess(AccessPolicy):
     def may_receive(self, publisher: Peer, topic: bytes) -> bool:
         return self._permissions.may_receive_from(publisher, topic)
 
+    def may_receive_last_words(self, publisher: Peer, topic: bytes) -> bool:
+        permitted = self._trust.permissions_before_expiry(publisher.public_key or b"").publish
+        if permitted.allows(topic) and self._trust.permissions_of(None).subscribe.allows(topic):
+            return True
+        return self.may_receive(publisher, topic)  # This reports the refusal.
+
     def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
         return self._permissions.may_publish(publisher, prefix)
 

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
         CoveyError as CoveyError,
         EndpointError as EndpointError,
         HandshakeFailed as HandshakeFailed,
+        IncompleteResult as IncompleteResult,
         InterfaceError as InterfaceError,
         InvalidValue as InvalidValue,
         KeyFileError as KeyFileError,
@@ -135,10 +136,10 @@ else:
             ".discovery.mdns": "advertise browse",
             ".errors": """
                 AuthenticationFailed CallFailed CallRefused CallTimeout CoveyError EndpointError
-                HandshakeFailed InterfaceError InvalidValue KeyFileError MessageTooLarge MultipartMessage NoRoute
-                NoService NotStored NotSupportedByType OptionError PeerRefused PermissionDenied ProtocolError
-                ProviderGone RemoteError ResourceError ServiceError SocketClosed StateError UsageError
-                WouldBlock
+                HandshakeFailed IncompleteResult InterfaceError InvalidValue KeyFileError MessageTooLarge
+                MultipartMessage NoRoute NoService NotStored NotSupportedByType OptionError PeerRefused
+                PermissionDenied ProtocolError ProviderGone RemoteError ResourceError ServiceError SocketClosed
+                StateError UsageError WouldBlock
             """,
             ".mesh.events": (
                 "Entered Evasive Exited Joined Left LinkDown LinkUp Missed NodeDown "

@@ -16,6 +16,7 @@
     ├── ResourceError               an OS failure: port in use, no permission
     ├── InvalidValue                a received value that is invalid, or not of the requested type
     ├── NotStored                   no keeper has confirmed a value or deletion, or a holder failed to store it
+    ├── IncompleteResult            a node that may hold values has not answered a read; a TimeoutError too
     ├── WouldBlock                  a *_nowait call that would have to wait
     ├── SocketClosed                the socket was closed before or during the call
     ├── NoRoute                     no peer with that routing id, uuid or name
@@ -56,6 +57,7 @@ __all__ = [
     "EndpointError",
     "HandshakeFailed",
     "HandshakeTimeout",
+    "IncompleteResult",
     "InterfaceError",
     "InvalidValue",
     "KeyFileError",
@@ -250,6 +252,22 @@ class NotStored(CoveyError):
         self.reason = reason
         self.stored_by = list(stored_by)
         self.failures = dict(failures or {})
+
+
+class IncompleteResult(CoveyError, TimeoutError):
+    """`get` or `current` lacks the answer of a node that may hold a matching value.
+
+    Attributes:
+        pattern: what was asked for.
+        reason: whose answer is missing.
+        partial: the messages that have arrived, as `get` would return them. For `current`, the list is empty.
+    """
+
+    def __init__(self, pattern: str, reason: str, partial: Iterable[Any] = ()) -> None:
+        super().__init__(f"values of {pattern!r} may be missing: {reason}; try again, or allow more time")
+        self.pattern = pattern
+        self.reason = reason
+        self.partial = list(partial)
 
 
 class WouldBlock(CoveyError):

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 import click
 
 from covey import timeouts
+from covey.errors import IncompleteResult
+from covey.escaping import printable
 from covey.tools.durations import Duration
 from covey.tools.message_reports import age_text, message_fields, message_line
 from covey.tools.nodes import (
@@ -60,10 +62,19 @@ def command(
     {patterns} A value that matches several patterns is printed once.
 
     A notice says which values come from a keeper, because their publisher is gone. The exit status is 1 if no node
-    keeps a matching value.
+    keeps a matching value, or if values may be missing because a node has not answered.
     """
     node = open_node(options, explains_itself=True)
     patterns = topic or ("",)
+
+    gaps: set[str] = set()
+
+    async def read(pattern: str, start: float | None, timeout: float | None) -> list[TopicMessage]:
+        try:
+            return await node.get(pattern, exact=exact, since=start, max_age=max_age, timeout=timeout)
+        except IncompleteResult as error:
+            gaps.add(error.reason)
+            return error.partial
 
     async def get() -> int:
         async with node:
@@ -75,10 +86,7 @@ def command(
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             timeout = _timeout(node, wait, unused) if start is None else None
-            async with in_tasks(
-                node.get(pattern, exact=exact, since=start, max_age=max_age, timeout=timeout)
-                for pattern in patterns
-            ) as queries:
+            async with in_tasks(read(pattern, start, timeout) for pattern in patterns) as queries:
                 results = await asyncio.gather(*queries)
             why = no_peers_text(node)
             incomplete = incomplete_text(node)
@@ -90,12 +98,16 @@ def command(
                 write_line(message_line(message, with_time=timestamps))
         if since is None and not as_json:
             _report_stored([message for message in messages if message.stored])
+        if gaps and not why:
+            reasons = printable("; ".join(sorted(gaps)))
+            write_notice(f"values may be missing: {reasons}; try again, or allow a longer --wait")
+            return 1
         if not messages:
             wanted = "a value" if max_age is None else f"a value of the last {max_age:g} s"
             write_notice(why or f"no node keeps {wanted} for a matching topic")
         if incomplete and not why:
             write_notice(incomplete)
-        return 0 if messages else 1
+        return 0 if messages and not gaps else 1
 
     return run_interruptible(get)
 

@@ -316,11 +316,14 @@ async def _save(node: Node, buffer: RingBuffer, output: Path, kept: list[TopicMe
 
 
 async def _kept(node: Node, patterns: _Patterns, *, timeout: float | None) -> list[TopicMessage[Any]]:
-    return [
-        message
-        for pattern in patterns.texts
-        for message in await node.get(pattern, exact=patterns.exact, timeout=timeout)
-    ]
+    """Return the kept values. With a timeout, those that are late are left out."""
+    from covey.mesh.internal import even_if_incomplete
+
+    messages = []
+    for pattern in patterns.texts:
+        lookup = node.get(pattern, exact=patterns.exact, timeout=timeout)
+        messages += await (lookup if timeout is None else even_if_incomplete(lookup))
+    return messages
 
 
 def _report(writer: RecordingWriter, *, as_json: bool) -> None:

@@ -7,15 +7,17 @@ frames of keepers, traffic reports and interests.
 from __future__ import annotations
 
 import enum
-from typing import Final
+from typing import Annotated, Final
 
-from msgspec import Struct, msgpack
+from msgspec import Meta, Struct, msgpack
 
 from .batch import Number
 
 CURSORS_PROPERTY: Final = "X-Covey-Topic-Cursors"
 FIRST_BYTE: Final = 0x90
 """The lowest first byte of these frames."""
+MAX_STORED_PATTERNS: Final = 64
+"""The patterns that an `Opened` lists at most."""
 
 
 class Frame(Struct, array_like=True, gc=False):
@@ -117,12 +119,14 @@ class Opened(Frame, tag=5):
         has_keeper: whether stored values follow.
         may_undercount: the publisher has released messages that the subscription may have wanted, and cannot count
             them.
+        stored: the patterns of its keepers, each with whether it is exact; None if they may store any topic.
     """
 
     id: Number
     positions: dict[Number, Number]
     has_keeper: bool
     may_undercount: bool = False
+    stored: Annotated[list[tuple[str, bool]], Meta(max_length=MAX_STORED_PATTERNS)] | None = None
 
 
 class Data(Frame, tag=6):

@@ -21,6 +21,7 @@ from ..log.catch_up import Past, Start
 from ..log.cursor import Cursor
 from ..log.frames import (
     FIRST_BYTE,
+    MAX_STORED_PATTERNS,
     Ack,
     Clock,
     Close,
@@ -300,11 +301,21 @@ class Session(Recipient):
         waited_for = self.cursors.values() if request.is_barrier else [cursor]
         positions = {one.id: one.end for one in waited_for if one.id in self.patterns}
         has_keeper = bool(content.stored.keepers) and not request.is_barrier
-        self.write(encode(Opened(request.id, positions, has_keeper, cursor.may_undercount)))
+        stored = self._stored_patterns() if has_keeper else None
+        self.write(encode(Opened(request.id, positions, has_keeper, cursor.may_undercount, stored)))
         self.has_ended = False
         if has_keeper:
             since = request.stored_since if request.wants & WANTS_HISTORY else 0
             content.stored.serve(self, request.id, since, batched=bool(request.wants & WANTS_BATCHES))
+
+    def _stored_patterns(self) -> list[tuple[str, bool]] | None:
+        """Return `Opened.stored`, without the patterns whose topics the subscriber may not even know of."""
+        patterns = self._content.stored.patterns
+        if self.permitted is not None:
+            patterns = [pattern for pattern in patterns if self.permitted.overlaps(pattern.prefix)]
+        if len(patterns) > MAX_STORED_PATTERNS:
+            return None
+        return [(pattern.text, pattern.is_exact) for pattern in patterns]
 
     def _new_cursor(self, request: Open, pattern: TopicPattern) -> Cursor:
         log = self._log

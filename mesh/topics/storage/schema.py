@@ -6,7 +6,7 @@ import os
 import sqlite3
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import count
 
 from covey.errors import ResourceError
@@ -84,7 +84,9 @@ def translating_errors(path: str) -> Iterator[None]:
         yield
     except sqlite3.Error as error:
         if _code_of(error) == sqlite3.SQLITE_BUSY:
-            raise ResourceError(path, "another keeper uses it; give each keeper its own file") from error
+            raise ResourceError(
+                path, "another keeper or program uses it; give each keeper its own file"
+            ) from error
         advice = "move the file away to start with an empty one" if is_damage(error) else ""
         raise ResourceError(path, str(error), advice=advice) from error
 
@@ -115,6 +117,41 @@ def set_aside(path: str) -> str:
     except OSError as error:
         raise ResourceError.of(path, error) from error
     return target
+
+
+def identity_of(path: str) -> tuple[int, int] | None:
+    """Return what tells a file from another one with the same path; None if there is none.
+
+    Raises:
+        ResourceError: its folder cannot be read.
+    """
+    try:
+        status = os.stat(path)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise ResourceError.of(path, error) from error
+    return status.st_dev, status.st_ino
+
+
+def recreate(database: sqlite3.Connection, path: str) -> None:
+    """Close a database whose file or journal was deleted, and put a complete copy of it at its path.
+
+    Raises:
+        ResourceError: the copy cannot be written. The database is then still open.
+    """
+    copy_path = f"{path}.new"
+    keep_private(copy_path)
+    try:
+        os.truncate(copy_path, 0)  # An earlier attempt may have failed.
+        with translating_errors(path), closing(sqlite3.connect(copy_path)) as copy:
+            database.backup(copy)
+        with suppress(FileNotFoundError):
+            os.remove(f"{path}-wal")  # SQLite would apply it to the copy.
+        os.replace(copy_path, path)
+    except OSError as error:
+        raise ResourceError.of(path, error) from error
+    database.close()
 
 
 def open_database(path: str) -> sqlite3.Connection:

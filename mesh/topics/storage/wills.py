@@ -11,10 +11,10 @@ from covey.logs import get_logger
 
 from ...peer import Peer
 from ..dates import SAME_TIME_NS, sent_of
-from ..marks import as_last_words, is_backdated, is_deletion_content, silent_since
+from ..marks import as_last_words, deletion_of, is_backdated, is_deletion_content, silent_since
 from ..message import Role, StoredMessage, content_of, message_of
 from .ages import Dates
-from .heads import Heads
+from .heads import Candidate, Heads
 
 _log = get_logger(__name__)
 _OVERHEAD = 60
@@ -59,7 +59,7 @@ class StoredWills:
         ]
 
     def update(self, changes: Sequence[StoredMessage]) -> list[StoredMessage]:
-        """Store and delete last words, and return those that are due because their authors are gone."""
+        """Store and delete last words, and return what is due because their authors are gone."""
         if not changes:
             return []
         execute = self._execute
@@ -87,7 +87,8 @@ class StoredWills:
                 )
         execute("DELETE FROM authors WHERE uuid NOT IN (SELECT uuid FROM wills)")
         now = time.time_ns()
-        due = (self._as_due(will, now) for will in changes if will.role is Role.ORPHANED)
+        due = [self._as_due(will, now) for will in changes if will.role is Role.ORPHANED]
+        due += [self._as_deletion(will) for will in changes if will.role is Role.DISCARDED]
         return [will for will in due if will is not None]
 
     def forget(self, topic: str, publisher: UUID, until: int) -> None:
@@ -95,13 +96,26 @@ class StoredWills:
         delete = "DELETE FROM wills WHERE topic = ? AND uuid = ? AND published <= ?"
         self._execute(delete, (topic, publisher.bytes, until))
 
-    def _as_due(self, will: StoredMessage, now: int) -> StoredMessage | None:
-        """Date and mark the last words of a node that is gone; return None unless they replace a kept value."""
-        current = self._heads.current(will.topic)
+    def _current_value(self, topic: str) -> Candidate | None:
+        """Return the current value of a topic, unless that is last words or a deletion."""
+        current = self._heads.current(topic)
         if current is None or silent_since(current.outline) is not None:
             return None
-        select = "SELECT encoding, data FROM messages WHERE id = ?"
-        if is_deletion_content(*self._execute(select, (current.id,)).fetchone()):
+        return None if is_deletion_content(*current.read_content(current.id)) else current
+
+    def _as_deletion(self, will: StoredMessage) -> StoredMessage | None:
+        """Return what takes the place of discarded last words; None unless their author's own value is current."""
+        current = self._current_value(will.topic)
+        if current is None or current.publisher != will.uuid.bytes:
+            return None
+        deletion = deletion_of(current.outline)
+        times = deletion.published, sent_of(deletion) - self._dates.steps.total()
+        return StoredMessage(will.topic, will.uuid, will.name, *times, *content_of(deletion))
+
+    def _as_due(self, will: StoredMessage, now: int) -> StoredMessage | None:
+        """Date and mark the last words of a node that is gone; return None unless they replace a kept value."""
+        current = self._current_value(will.topic)
+        if current is None:
             return None
         value = current.outline
         last_run_ended = self._dates.last_run_ended()

@@ -32,7 +32,7 @@ from .direct import DirectWriters, TellKeeper
 from .interests import Interests
 from .registry import Registry
 from .retained import RetainedCopies
-from .state import StreamState
+from .state import Respondent, StreamState
 
 if TYPE_CHECKING:
     from ..inbox import Inbox
@@ -166,11 +166,6 @@ class SubscriptionManager(Registry):
             return not subscription.spares_evasive or self.host.is_responsive(uuid)
 
         await self._wait_for_peers(subscription, is_needed)
-        if not self._closed and (evasive := [*self.incomplete(subscription)]):
-            names = ", ".join(repr(self._peers[uuid][0].name) for uuid in evasive)
-            _log.warning(
-                "get(%r): not waiting for peers that have stopped answering: %s", subscription.pattern, names
-            )
 
     async def _wait_for_peers(self, subscription: Inbox[Any], is_needed: Callable[[UUID], bool]) -> None:
         def is_pending(uuid: UUID) -> bool:
@@ -194,19 +189,18 @@ class SubscriptionManager(Registry):
 
         await self._wait_for_peers(subscription, has_keeper)
 
-    def warn_if_truncated(self, snapshot: Inbox[Any]) -> None:
-        """Warn about the peers that owed a `get` their answer, but exited before they had sent all their values."""
-        names = []
-        for uuid, name in snapshot.answered_by.items():
-            progress = self._departed.get(uuid)
-            if progress is not None and not progress.stream(snapshot).is_complete:
-                names.append(repr(name))
-        if names:
-            _log.warning(
-                "get(%r): values may be missing, because these peers exited while answering: %s",
-                snapshot.pattern,
-                ", ".join(names),
-            )
+    def respondents(self, snapshot: Inbox[Any]) -> Iterator[Respondent]:
+        """Yield the peers that publish, and those that may have exited in the middle of their answer to a `get`."""
+        for uuid, (peer, _) in self._peers.items():
+            if (progress := self.progress_at(uuid)) is not None:
+                yield Respondent(
+                    peer, progress.stored, progress.stream(snapshot).is_complete, is_present=True
+                )
+        for uuid, peer in snapshot.lost_peers.items():
+            if (progress := self._departed.get(uuid)) is not None:
+                yield Respondent(
+                    peer, progress.stored, progress.stream(snapshot).is_complete, is_present=False
+                )
 
     def incomplete(self, subscription: Inbox[Any]) -> Iterator[UUID]:
         """Yield the peers whose kept and stored messages a subscription still lacks."""
@@ -345,6 +339,9 @@ class SubscriptionManager(Registry):
         self.schedule_review()
         connection = self._connections.pop(uuid, None)
         is_expelled = at_once and not has_died
+        if is_expelled:
+            for will in self.wills.of(uuid):
+                self._discard_will(will)
         for subscription in self.subscriptions:
             subscription.ledger.publisher_exited(uuid)
             if is_expelled:
@@ -355,7 +352,8 @@ class SubscriptionManager(Registry):
             self._dead.pop(uuid, None)  # It was expelled while its last words were waiting.
             self.wills.remove(uuid)
             if has_died and peer is not None:
-                self._expect_answer(peer)
+                for snapshot in self._snapshots():
+                    snapshot.lost_peers[uuid] = peer
             if uuid in self._waiting:
                 self._stop_waiting(uuid, has_died=has_died)
             return
@@ -363,7 +361,7 @@ class SubscriptionManager(Registry):
         self._note_owed_answer(connection, has_died=has_died)
         self._retire(connection, at_once=at_once, said_goodbye=not has_died)
         self._departed[uuid] = connection.progress
-        if is_expelled:
+        if at_once:
             # If it is admitted again, what it has published meanwhile does not count as missed.
             connection.progress.stop_counting()
         self._limit_counts()
@@ -381,18 +379,19 @@ class SubscriptionManager(Registry):
         self._ask_keepers(connection.progress)
 
     def _note_owed_answer(self, connection: Connection, *, has_died: bool) -> None:
-        """Let each `get` warn if a peer has exited without completing its answer, and may have had values."""
+        """Tell each `get` that a peer has exited, if it may have had values."""
         # The recipient of a partial frame is unknown, because a piece does not name it. A peer that leaves in order is
-        # often finishing another subscription's message, and a warning would then also hit a `get` for which it has
+        # often finishing another subscription's message, and an error would then also hit a `get` for which it has
         # nothing.
         was_answering = connection.has_partial_frame and len(self.by_id) == 1
-        if has_died or was_answering or connection.has_keeper:
-            self._expect_answer(connection.peer)
+        for snapshot in self._snapshots():
+            if was_answering:
+                snapshot.answered_by.add(connection.peer.uuid)
+            if has_died or connection.progress.stored or connection.peer.uuid in snapshot.answered_by:
+                snapshot.lost_peers[connection.peer.uuid] = connection.peer
 
-    def _expect_answer(self, peer: Peer) -> None:
-        for subscription in self.subscriptions:
-            if subscription.is_snapshot:
-                subscription.answered_by[peer.uuid] = peer.name
+    def _snapshots(self) -> list[Inbox[Any]]:
+        return [subscription for subscription in self.subscriptions if subscription.is_snapshot]
 
     def _stop_waiting(self, uuid: UUID, *, has_died: bool) -> None:
         """Handle the exit of a peer without a connection. If it returns, its progress shows what was missed."""
@@ -425,7 +424,8 @@ class SubscriptionManager(Registry):
                 for subscription in self._index.find(topic)
                 if progress.state(subscription) in _ESTABLISHED or progress.position(subscription)
             ]
-            if not wanted or not self.access.may_receive(connection.peer, topic):
+            if wanted and not self.access.may_receive_last_words(connection.peer, topic):
+                self._discard_will(message)
                 continue
             for subscription in wanted:
                 is_new = progress.stream(subscription).note_will(message)
@@ -433,6 +433,15 @@ class SubscriptionManager(Registry):
                     subscription.put(will)
         for subscription in self.subscriptions:
             subscription.publisher_lost(uuid)
+
+    def _discard_will(self, will: TopicMessage[Any]) -> None:
+        """Delete the value that last words would have replaced, because their author may no longer publish them."""
+        witness = self.host.as_peer()
+        for subscription in self._index.find(will.topic.encode()):
+            if not subscription.wants_stored:
+                continue  # A keeper looks at its file instead, which may have values from before its start.
+            if (deletion := subscription.ledger.discard_will(will, witness)) is not None:
+                subscription.put(deletion)
 
     def _ask_keepers(self, progress: Progress, *, has_seen_end: bool = False) -> None:
         """Ask keepers for the values that a peer had not sent when it died or left."""

@@ -8,6 +8,7 @@ from typing import Any
 from ..inbox import Inbox
 from ..log.reader import Reader
 from ..message import TopicMessage
+from ..pattern import TopicPattern
 from ..wire import MAX_WILLS
 from .clock import PublisherClock
 from .state import StreamState
@@ -74,9 +75,10 @@ class Progress:
         count: the number of messages received.
         has_received: whether any was for a subscription that awaits further ones.
         leaving_at: the publisher's messages after this timestamp are its last words; 0 until it leaves.
+        stored: the patterns of the publisher's keepers; None until it has said whether it has any.
     """
 
-    __slots__ = ("_created_at", "_lost", "clock", "count", "has_received", "leaving_at", "streams")
+    __slots__ = ("_created_at", "_lost", "clock", "count", "has_received", "leaving_at", "stored", "streams")
 
     def __init__(self) -> None:
         self.streams: dict[int, Stream] = {}
@@ -84,6 +86,7 @@ class Progress:
         self.count = 0
         self.has_received = False
         self.leaving_at = 0
+        self.stored: list[TopicPattern] | None = None
         self._lost = 0
         self._created_at = time.monotonic()
 

@@ -15,6 +15,7 @@ from covey.transports.stream import StreamLink
 
 from ...peer import Peer
 from ..inbox import Inbox
+from ..pattern import TopicPattern
 from ..wire import DIRECT, WITH_NUMBER, Kind
 from ..withdrawals import read_withdrawal
 from .backpressure import Backpressure
@@ -167,7 +168,7 @@ class Protocol(ABC):
 
     def _note_answer(self, subscription: Inbox[Any]) -> None:
         if subscription.is_snapshot:
-            subscription.answered_by[self._peer.uuid] = self._peer.name
+            subscription.answered_by.add(self._peer.uuid)
 
     def _handle_shared(self, frame: bytes) -> None:
         """Handle a frame of a keeper, a tombstone or a traffic report. Ignore any other."""
@@ -193,4 +194,6 @@ class Protocol(ABC):
                 # The keeper could not read everything, and does not know how much is missing.
                 subscription.missed += 1
             self.has_keeper = True
+            if not self._progress.stored:  # The keeper has started after the request, and may store anything.
+                self._progress.stored = [TopicPattern("")]
             self._go_live(stream, is_complete=True)

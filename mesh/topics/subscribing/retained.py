@@ -55,7 +55,7 @@ class _Copy(NamedTuple):
     is_writer_running: bool
     """Whether the keeper has said so. A new node may hear from the keeper before it finds the writer."""
     deadline: float
-    """The monotonic time after which a writer that has not answered the subscription is no longer awaited."""
+    """The monotonic time after which a writer without a working connection is no longer awaited."""
 
     @property
     def size(self) -> int:
@@ -81,7 +81,9 @@ class RetainedCopies:
         if earlier is not None and earlier.value.published > value.published:
             return  # This keeper lags behind another.
         self.discard(subscription, value)
-        copy = _Copy(subscription, value, is_writer_running, time.monotonic() + timeouts.SUBSCRIBE.seconds)
+        # A value that keeps changing must not postpone its topic for ever.
+        deadline = time.monotonic() + timeouts.SUBSCRIBE.seconds if earlier is None else earlier.deadline
+        copy = _Copy(subscription, value, is_writer_running, deadline)
         has_room = self._bytes + copy.size <= _MAX_WAITING_BYTES
         if not (has_room and self._must_wait(copy)):
             self._deliver(copy)
@@ -104,7 +106,9 @@ class RetainedCopies:
         may_come_live = sent_of(copy.value) >= subscription.began * 1e9 and time.monotonic() < copy.deadline
         if not self._writers.is_present(writer):
             if self._writers.position_of(writer, subscription) == inf:
-                return True  # Its last messages are still arriving.
+                # Its last messages are still arriving, or its connection has broken and may never return.
+                has_left = self._writers.progress_at(writer) is None
+                return has_left or time.monotonic() < copy.deadline
             # The writer is about to enter. Until then, its false last words would hide the value.
             is_hidden = subscription.ledger.presumes_dead(copy.value.topic, writer)
             return copy.is_writer_running and (may_come_live or is_hidden)

@@ -3,6 +3,13 @@
 from __future__ import annotations
 
 import enum
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from ...peer import Peer
+    from ..pattern import TopicPattern
 
 
 class StreamState(enum.Enum):
@@ -22,3 +29,13 @@ class StreamState(enum.Enum):
     """It was live on an earlier connection, and resumes where it left off."""
     REJOINING = enum.auto()
     """It was live before the publisher was declared gone."""
+
+
+class Respondent(NamedTuple):
+    """A peer that a `get` has asked."""
+
+    peer: Peer
+    stored: Sequence[TopicPattern] | None
+    """The patterns of its keepers; None if it has never said whether it has any."""
+    has_answered: bool
+    is_present: bool

@@ -14,6 +14,7 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.mesh.headers import HEADER_MQTT
+from covey.mesh.internal import even_if_incomplete
 
 from ..cluster.wire import TELL
 
@@ -116,5 +117,7 @@ class Successors:
             return []
         if self._newcomers or len(topics) > _MAX_SINGLE_LOOKUPS or any("*" in topic for topic in topics):
             return await self._route.kept_values(self._node)
-        results = await asyncio.gather(*(self._node.get(topic, exact=True) for topic in topics))
+        results = await asyncio.gather(
+            *(even_if_incomplete(self._node.get(topic, exact=True)) for topic in topics)
+        )
         return [message for found in results for message in found]

@@ -25,7 +25,7 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
-from covey.mesh.internal import current_values, ping_publishers
+from covey.mesh.internal import current_values, even_if_incomplete, ping_publishers
 from covey.mesh.topics.current import current_of
 from covey.mesh.topics.marks import is_deletion, is_last_words, is_state
 from covey.mesh.topics.message import TopicMessage, all_properties
@@ -658,7 +658,7 @@ class Ingress:
         return False
 
     async def _keeps_older_value(self, topic: str, publisher: UUID) -> bool:
-        values = await self._node.get(topic, exact=True, timeout=_LOOKUP_TIMEOUT)
+        values = await even_if_incomplete(self._node.get(topic, exact=True, timeout=_LOOKUP_TIMEOUT))
         return any(value.publisher.uuid == publisher for value in values)
 
     def _offer(self, messages: Iterable[_Message]) -> None:

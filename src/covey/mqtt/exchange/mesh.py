@@ -12,7 +12,7 @@ from covey.errors import CoveyError
 from covey.logs import get_logger
 from covey.mesh.internal import release, repeat_kept, restore, set_will_nowait, timestamp_of, wait_for_will
 from covey.mesh.topics.dates import SAME_TIME_NS
-from covey.mesh.topics.marks import MQTT_RETAIN, origin_mark
+from covey.mesh.topics.marks import MQTT_EXPIRY, MQTT_RETAIN, origin_mark
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import EncodingName
 
@@ -20,7 +20,7 @@ from ..protocol.messages import Batch
 from ..protocol.properties import for_brokers, to_mesh
 from ..sessions.accounting import Accounts
 from .outbox import Outbox, continue_in_task
-from .times import Date, StatementTime, Timestamp
+from .times import UNKNOWN_DATE, Date, StatementTime, Timestamp
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -104,6 +104,8 @@ class MeshLink:
     def keep(self, batch: Batch, sent: Date, marks: Mapping[str, str]) -> None:
         """Keep a retained message that was published earlier, without sending it to current subscribers."""
         properties = {**(to_mesh(batch) or {}), **marks, MQTT_RETAIN: "1"}
+        if batch.expires and sent != UNKNOWN_DATE:  # Readers count the interval from the message's date.
+            properties[MQTT_EXPIRY] = str(max(1, round(batch.expires_in + time.time() - sent)))
 
         async def work() -> None:
             restore(self._node, batch.topic, batch.payloads[0], sent, properties)

@@ -20,10 +20,17 @@ from aiohttp import web
 
 from covey import timeouts, timers
 from covey.durations import check_duration
-from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, OptionError, PermissionDenied
+from covey.errors import (
+    CallFailed,
+    CoveyError,
+    IncompleteResult,
+    MessageTooLarge,
+    NoService,
+    OptionError,
+    PermissionDenied,
+)
 from covey.logs import get_logger
-from covey.mesh.internal import current_values, ping_publishers
-from covey.mesh.topics.marks import is_deletion, is_empty_will
+from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.message import size_of
 from covey.mesh.topics.pattern import without_mqtt
 from covey.mesh.topics.subscription import inbox_of
@@ -376,28 +383,21 @@ class WebApi:
             )
         is_prefix = not is_exact and pattern[-1:] in ("", "/")
         is_topic = "*" not in pattern and not is_prefix
-        async with self._lookups:
-            began = time.monotonic()
-            if is_topic:
-                found = await current_values(
-                    self._node, pattern, _GET_TIMEOUT, exact=True, includes_plain=True
-                )
-                found = [message for message in found if not is_empty_will(message)]
-            else:
-                found = await self._node.get(pattern, timeout=_GET_TIMEOUT)
-            has_timed_out = time.monotonic() - began >= _GET_TIMEOUT
-        found = [
-            message
-            for message in found
-            if guest.may_read_from_mesh(message.topic) and not is_deletion(message)
-        ]
+        try:
+            async with self._lookups:
+                if is_topic:
+                    current = await self._node.current(pattern, timeout=_GET_TIMEOUT)
+                    found = [] if current is None else [current]
+                else:
+                    found = await self._node.get(pattern, timeout=_GET_TIMEOUT)
+        except IncompleteResult:
+            raise web.HTTPGatewayTimeout(
+                text=f"Some nodes have not answered in time, and may keep a value of {pattern}.\n"
+            ) from None
+        found = [message for message in found if guest.may_read_from_mesh(message.topic)]
         exact = [message for message in found if message.topic == pattern]
         if exact:
             found = exact[-1:]
-        elif has_timed_out and not found:
-            raise web.HTTPGatewayTimeout(
-                text=f"Some nodes have not answered in time, and may keep a value of {pattern}.\n"
-            )
         elif is_topic:
             raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.{_wildcard_hint(pattern)}\n")
         size = sum(len(message.data) for message in found)
