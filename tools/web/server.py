@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, aclosing
 from importlib import resources
 from types import TracebackType
 from typing import TYPE_CHECKING
+from urllib.parse import urlencode
 
 import msgspec
 from aiohttp import web
@@ -16,6 +17,7 @@ from prometheus_client.exposition import choose_encoder
 
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
+from covey.logs import get_logger
 from covey.mesh.node import Node
 from covey.mqtt.http.listener import UNBUFFERED, HttpListener, admit
 from covey.tools.catalog.formats import prometheus_targets
@@ -23,6 +25,7 @@ from covey.tools.listening import listening, opening
 
 from .metrics import registry_of
 from .page_connections import Handler, PageConnections
+from .page_token import PageToken
 from .status import Status
 from .updates import LINGER, PageUpdates
 
@@ -30,6 +33,7 @@ if TYPE_CHECKING:
     from covey.mqtt.http.api import WebApi
     from covey.mqtt.sessions.admission import ClientAdmission
 
+_log = get_logger(__name__)
 _FILES = {
     path.name: path.read_text("utf-8") for path in resources.files(__package__).joinpath("page").iterdir()
 }
@@ -51,6 +55,7 @@ class StatusPage:
         node: the node, which must be running.
         status: the node's status.
         place: the address and port to listen on.
+        token: what the page and its endpoints require; None to let everybody read them.
         show_values: whether the page may show published values.
         origins: other sites whose pages may use this server.
         host_names: additional host names by which the page may be opened.
@@ -65,6 +70,7 @@ class StatusPage:
         status: Status,
         place: TcpAddress,
         *,
+        token: PageToken | None = None,
         show_values: bool = False,
         origins: Sequence[str] = (),
         host_names: Sequence[str] = (),
@@ -76,6 +82,9 @@ class StatusPage:
         self._status = status
         self._updates = PageUpdates(node, status, show_values=show_values, linger=linger)
         self._place = place
+        self.token = token
+        self._address = place
+        """Where this machine can open the page, once it is served."""
         self._interfaces = interfaces
         self._stack = AsyncExitStack()
         self._registry = registry_of(node, status.dns_counters)
@@ -85,15 +94,37 @@ class StatusPage:
         self._application.on_response_prepare.append(_add_headers)
         self._listener = HttpListener(self._application, tls, None)
         routes = self._application.router
-        routes.add_get("/status.json", self._send_status)
-        routes.add_get("/metrics", self._send_metrics)
-        routes.add_get("/prometheus/{name}", self._send_targets)
-        routes.add_get("/changes", self._send_changes)
+        files = {name: _sender(text, _TYPES[name.rpartition(".")[2]]) for name, text in _FILES.items()}
+        handlers = {
+            "/": files.pop("page.html"),
+            "/status.json": self._send_status,
+            "/metrics": self._send_metrics,
+            "/prometheus/{name}": self._send_targets,
+            "/changes": self._send_changes,
+        }
         if show_values:
-            routes.add_get("/topic", self._send_topic)
-        for name, text in _FILES.items():
-            send = _sender(text, _TYPES[name.rpartition(".")[2]])
-            routes.add_get("/" if name == "page.html" else f"/{name}", send)
+            handlers["/topic"] = self._send_topic
+        for path, handler in handlers.items():
+            routes.add_get(path, self._guarded(handler))
+        # Scripts and styles tell nothing about the mesh, and a browser requests them without the token.
+        for name, send in files.items():
+            routes.add_get(f"/{name}", send)
+
+    def _guarded(self, handler: Handler) -> Handler:
+        async def guarded(request: web.Request) -> web.StreamResponse:
+            if self.token is not None:
+                self.token.require(request)
+            return await handler(request)
+
+        return guarded
+
+    @property
+    def _url(self) -> str:
+        query = "" if self.token is None else f"?{urlencode({'token': self.token.text})}"
+        return f"http://{self._address}/{query}"
+
+    def _report_new_token(self) -> None:
+        _log.warning("the page's token was replaced; this node is now shown at %s", self._url)
 
     def serve_api(self, api: WebApi, admission: ClientAdmission) -> None:
         """Also serve topics and services, and report refused connections. Call it before the server starts."""
@@ -122,8 +153,12 @@ class StatusPage:
                 (self._updates.run(), "traffic for the status page"),
             ):
                 stack.callback(tasks.create_task(work, name=name).cancel)
+            if self.token is not None:
+                following = self.token.follow(self._report_new_token)
+                stack.callback(tasks.create_task(following, name="the token of the status page").cancel)
             self._stack = stack.pop_all()
-        return f"http://{TcpAddress('localhost' if host == '*' else host, port)}/"
+        self._address = TcpAddress("localhost" if host == "*" else host, port)
+        return self._url
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -156,7 +191,7 @@ class StatusPage:
     async def _stream(
         self, request: web.Request, messages: AsyncGenerator[Mapping[str, object]]
     ) -> web.StreamResponse:
-        """Send messages as server-sent events until the page is closed."""
+        """Send messages as server-sent events until the page is closed, or its token is replaced."""
         if self._updates.is_full:
             raise web.HTTPServiceUnavailable(text="Too many pages are open. Close some.\n")
         admit(request)  # `PageUpdates` limits the number of streams.
@@ -164,6 +199,8 @@ class StatusPage:
         await response.prepare(request)
         async with aclosing(messages):
             async for message in messages:
+                if self.token is not None and not self.token.is_sent_with(request):
+                    break
                 try:
                     await response.write(b"data: " + msgspec.json.encode(message) + b"\n\n")
                 except ConnectionError:  # The page was closed.

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import re
+import socket
 import time
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import count
 from typing import NamedTuple
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.mesh.events import Entered, Exited, Refused, Shout, Whisper
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.node import Node
 from covey.mesh.peer import Peer
 from covey.tools.catalog.formats import instance_fields
+from covey.tools.main import OVERVIEW
+from covey.tools.nodes import catalog_of
 from covey.tools.reports import ORDERLY, candidate_fields, classified_interfaces, event_fields, peer_fields
 from covey.version import __version__
 
@@ -24,8 +28,9 @@ _MAX_EVENTS = 200
 """Number of latest events to keep for the page."""
 _LOST_PEER_TTL = 600.0
 """Seconds for which the page shows a lost node."""
-_DEFAULT_NAME = re.compile(r"(.+-(?:agent|offer))-\d+")
-"""Host name, command and process id."""
+_COMMANDS = frozenset(command for section in OVERVIEW.values() for command in section)
+_NUMBERED_NAME = re.compile(r"(.+)-\d+")
+_MAX_HOSTS = 20_000
 
 
 class _LostPeer(NamedTuple):
@@ -57,9 +62,12 @@ class Status:
         self._since = time.time()
         self._numbers = count()
         self._recent: deque[tuple[str, Mapping[str, object]]] = deque(maxlen=_MAX_EVENTS)
-        self._lost: dict[str, _LostPeer] = {}
-        self._newcomers: dict[UUID, tuple[str, float]] = {}
-        """The lasting name and time of entry of each peer that has not taken the place of a lost one."""
+        self._lost: dict[UUID, _LostPeer] = {}
+        self._newcomers: dict[UUID, tuple[Peer, float]] = {}
+        """Each peer that has not taken the place of a lost one, with the time of its entry."""
+        self._hosts: BoundedTable[str, None] = BoundedTable(_MAX_HOSTS)
+        """The host names that nodes have reported, without their domains."""
+        self.note_hosts([socket.gethostname()])
         self._refused: dict[tuple[str, str, str], tuple[int, float]] = {}
         """The count and latest time of each kind of refusal."""
 
@@ -79,26 +87,52 @@ class Status:
 
     def _note_entry(self, peer: Peer, now: float) -> None:
         """Forget the lost node that a peer is, or replaces."""
-        if self._lost.pop(peer.name, None) is not None:
+        self.note_hosts([peer.headers.get(HEADER_HOST, "")])
+        if self._lost.pop(peer.uuid, None) is not None:
             return
-        name = _lasting_name(peer)
+        name = self.lasting_name(peer)
         for lost, _ in reversed(self.lost()):
-            if _lasting_name(lost) == name:
-                del self._lost[lost.name]
+            if self.lasting_name(lost) == name:
+                del self._lost[lost.uuid]
                 return
-        self._newcomers[peer.uuid] = name, now
+        self._newcomers[peer.uuid] = peer, now
 
     def _note_exit(self, peer: Peer, reason: str, now: float) -> None:
         """Remember a lost node, unless it was restarted before its loss was noticed."""
         self._newcomers.pop(peer.uuid, None)
-        if reason in ORDERLY:
-            return
-        name = _lasting_name(peer)
-        for uuid, (other_name, entered_at) in self._newcomers.items():
-            if other_name == name and entered_at > peer.last_seen:
-                del self._newcomers[uuid]
+        # A node whose port another one has taken was killed, and that other one need not be its successor.
+        has_failed = reason not in ORDERLY or reason == "replaced"
+        if has_failed:
+            self._lost[peer.uuid] = _LostPeer(peer, reason, now)
+            self._forget_if_restarted(peer)
+
+    def _forget_if_restarted(self, lost: Peer) -> None:
+        name = self.lasting_name(lost)
+        for newcomer, entered_at in self._newcomers.values():
+            if entered_at > lost.last_seen and self.lasting_name(newcomer) == name:
+                del self._newcomers[newcomer.uuid]
+                del self._lost[lost.uuid]
                 return
-        self._lost[peer.name] = _LostPeer(peer, reason, now)
+
+    def note_hosts(self, names: Iterable[str]) -> None:
+        """Learn host names, by which the default name of a program can be told from a chosen one."""
+        hosts = {name.partition(".")[0] for name in names if name}
+        new_hosts = [host for host in hosts if host not in self._hosts]
+        for host in new_hosts:
+            self._hosts[host] = None
+        if new_hosts:
+            for lost, _ in reversed(self.lost()):
+                self._forget_if_restarted(lost)
+
+    def lasting_name(self, peer: Peer) -> str:
+        """Return what outlasts a restart of a node's name. A default name, `HOST[-COMMAND]-PID`, loses its number."""
+        match = _NUMBERED_NAME.fullmatch(peer.name)
+        if match is None:
+            return peer.name
+        stem = match[1]
+        host, _, command = stem.rpartition("-")
+        is_command = bool(host) and command in _COMMANDS
+        return stem if is_command or stem.partition(".")[0] in self._hosts else peer.name
 
     @property
     def events(self) -> Mapping[str, Mapping[str, object]]:
@@ -108,8 +142,12 @@ class Status:
     def lost(self) -> list[tuple[Peer, str]]:
         """Return the peers that were lost in the last ten minutes, each with the reason."""
         begin = time.time() - _LOST_PEER_TTL
-        self._lost = {name: lost for name, lost in self._lost.items() if lost.at > begin}
+        self._lost = {uuid: lost for uuid, lost in self._lost.items() if lost.at > begin}
         return [(lost.peer, lost.reason) for lost in self._lost.values()]
+
+    def maintenance_of(self, uuid: UUID) -> str:
+        """Return why a node is in maintenance; empty if it is not."""
+        return catalog_of(self._node).maintenance_of(uuid)
 
     def refusals(self) -> list[dict[str, object]]:
         """Return the refusals: kind, source, reason, count and latest time."""
@@ -163,9 +201,3 @@ class Status:
             "refusals": self.refusals(),
             "events": [event for _, event in self._recent],
         }
-
-
-def _lasting_name(peer: Peer) -> str:
-    """Return the part of a node's name that outlasts a restart: for an agent or an offer, all but the process id."""
-    match = _DEFAULT_NAME.fullmatch(peer.name)
-    return match[1] if match and HEADER_HOST in peer.headers else peer.name

@@ -170,10 +170,13 @@ class PageUpdates:
         if found is None:
             return
         publisher, name, held = found
+        before, star, _ = name.partition("*")
+        # A star in the name would be a wildcard, so the level above it is watched.
+        pattern = before[: before.rfind("/") + 1] if star else name
         published = 0.0
         self._pages += 1
         try:
-            async with self._node.traffic(name.partition("*")[0], values="large") as traffic:
+            async with self._node.traffic(pattern, exact=not star, values="large") as traffic:
                 while not self._is_closed:
                     for topic in overview(traffic):
                         is_match = (topic.publisher.uuid, topic.topic, topic.held) == (publisher, name, held)
@@ -188,12 +191,13 @@ class PageUpdates:
 
     def _update(self, traffic: TrafficWatch | None) -> None:
         """Update the tables that are due."""
+        reports = {node.uuid: node for node in traffic.nodes()} if traffic is not None else {}
+        self._status.note_hosts(report.machine for report in reports.values())
         shown = [self._node.uuid, *(peer.uuid for peer in self._node.peers())]
         shown += [peer.uuid for peer, _ in self._status.lost()]
         self._numbers = {uuid: self._numbers.get(uuid) or str(next(self._identifiers)) for uuid in shown}
-        topics = overview(traffic) if traffic is not None else []
+        topics = overview(traffic, _MAX_TOPICS) if traffic is not None else []
         links = traffic.links() if traffic is not None else []
-        reports = {node.uuid: node for node in traffic.nodes()} if traffic is not None else {}
         flows = _Flows(reports.values(), links, topics)
         # This node reports too, which is enough only if it is alone.
         needed_reports = 2 if self._node.peers() else 1
@@ -266,6 +270,7 @@ class PageUpdates:
         return {
             "uuid": str(peer.uuid),
             "name": peer.name,
+            "program": self._status.lasting_name(peer),
             "machine": self._machine(peer, about),
             "endpoint": f"via {peer.relay}" if peer.relay else peer.endpoint,
             "via": peer.via,
@@ -274,6 +279,7 @@ class PageUpdates:
             "services": sorted(service for service in services if not service.startswith(PORT_PREFIX)),
             "state": "gone" if lost else state,
             "reason": lost,
+            "maintenance": self._status.maintenance_of(peer.uuid),
             "heard": None if is_well else round(peer.last_seen, 1),
             "ends": self._certificate_expiry(peer),
             **flows.of(peer.uuid, is_known=about is not None),
@@ -285,11 +291,12 @@ class PageUpdates:
         return None if found is None or time.time() < found.renew_from else found.not_after
 
     def _topic_rows(self, topics: Sequence[TopicTraffic], nodes: Table) -> Table:
-        """Return the rows of topics. Topics of lost nodes stay as long as the nodes do."""
+        """Return the rows of topics. Topics of lost nodes stay as long as the nodes do, unless a keeper has them."""
+        stored = {topic.topic for topic in topics if topic.held == "stored"}
         rows: dict[str, Row] = {
-            name: {**row, "rate": 0, "volume": 0}
+            name: {**row, "rate": 0, "volume": 0, "delay": 0}
             for name, row in self._tables.get("topics", {}).items()
-            if nodes.get(str(row["from"]), {}).get("state") == "gone"
+            if nodes.get(str(row["from"]), {}).get("state") == "gone" and row["name"] not in stored
         }
         topics = [topic for topic in topics if topic.publisher.uuid in self._numbers]
         if len(topics) > _MAX_TOPICS:
@@ -320,10 +327,11 @@ class PageUpdates:
             "multicast": traffic.multicast_subscribers,
             "rate": _rounded(traffic.messages_per_second),
             "volume": _rounded(_volume(traffic)),
+            "delay": round(traffic.delay, 1),
             "at": round(traffic.published, 1),
         }
         if traffic.held:
-            row["holder"] = publisher_text(traffic)
+            row |= {"held": traffic.held, "origin": publisher_text(traffic)}
         if self._show_values:
             row |= summary(traffic)
         return row
@@ -351,6 +359,7 @@ class PageUpdates:
                 "machine": instance.machine,
                 "address": str(instance),
                 "state": instance.state,
+                "reason": instance.reason,
                 "tags": list(instance.tags),
             }
             for instance in self._node.instances()
@@ -387,6 +396,7 @@ class _Flows:
         self._sent: defaultdict[UUID, float] = defaultdict(float)
         self._received: defaultdict[UUID, float] = defaultdict(float)
         self._lost: defaultdict[UUID, float] = defaultdict(float)
+        self._delays: defaultdict[UUID, float] = defaultdict(float)
         self._messages = 0.0
         for link in links:
             self._sent[link.sender] += link.bytes_per_second
@@ -398,12 +408,16 @@ class _Flows:
             sent = self._sent[topic.publisher.uuid] + (others - _saved_copies(topic)) * topic.bytes_per_second
             self._sent[topic.publisher.uuid] = max(0.0, sent)
             self._messages += others * topic.messages_per_second
+            # A publisher reports only its slowest subscriber's delay, and not whose it is.
+            if topic.delay and len(topic.readers) == 1:
+                (reader,) = topic.readers
+                self._delays[reader] = max(self._delays[reader], topic.delay)
         for node in nodes:
             self._lost[node.uuid] += node.discarded_per_second
 
     def of(self, uuid: UUID, *, is_known: bool) -> Row:
-        """Return the rates of a node, with None for each if it does not report."""
-        flows = {"out": self._sent, "in": self._received, "lost": self._lost}
+        """Return the rates and the delay of a node, with None for each if it does not report."""
+        flows = {"out": self._sent, "in": self._received, "lost": self._lost, "delay": self._delays}
         return {name: _rounded(sums[uuid]) if is_known else None for name, sums in flows.items()}
 
     def total(self, *, is_known: bool) -> Row:

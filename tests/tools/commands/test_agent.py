@@ -1,17 +1,22 @@
 from __future__ import annotations
 
+import asyncio
 import json
+import os
 import socket
 from pathlib import Path
 
+import dns.message
 import pytest
+from click.testing import CliRunner
 
 from covey.discovery.interfaces import choose
 from covey.mesh.events import Entered, Exited
 from covey.system.interface import Flag, Interface
-from covey.tools.commands.agent import choose_report, notify_systemd, report_json, report_lines
+from covey.tools.commands.agent import choose_report, command, notify_systemd, report_json, report_lines
 from covey.tools.reports import Machine
 from tests.marks import not_on_windows
+from tests.tools.cli import covey_command
 from tests.tools.fakes import FakeNode, peer
 
 MACHINE = Machine({"available": False}, "no TIPC here")
@@ -72,3 +77,65 @@ def test_systemd_is_notified_if_it_can_be_reached(tmp_path: Path, caplog) -> Non
         manager.bind(str(tmp_path / "notify"))
         notify_systemd(str(tmp_path / "notify"), "READY=1")
         assert manager.recv(100) == b"READY=1"
+
+
+def test_a_second_configuration_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (file := tmp_path / "with space.toml").touch()
+    monkeypatch.setenv("COVEY_CONFIG", str(file))
+    assert CliRunner().invoke(command, ["--check-config"]).exit_code == 0
+    result = CliRunner().invoke(command, ["--check-config", "--config", "a.toml", "--config", str(file)])
+    assert (result.exit_code, "takes one file" in result.output) == (2, True)
+
+
+@pytest.mark.lan
+@pytest.mark.parametrize(
+    ("options", "needs_token"),
+    [
+        ("--http 8670", False),
+        ("--http *:8670 --trust open --show-values", False),
+        ("--http *:8670 --api", True),
+        ("--http 8670 --show-values", True),
+        ("--http 8670 --trust open --token-file token", True),
+    ],
+)
+async def test_the_page_needs_a_token_where_it_would_expose_a_protected_mesh(
+    lan, tmp_path, monkeypatch, options, needs_token
+):
+    monkeypatch.chdir(tmp_path)
+    (host,) = lan(hosts=1).hosts
+    agent = await host.start(covey_command("agent", *options.split()), env={"COVEY_STATE_DIR": str(tmp_path)})
+    await agent.read_until("started")
+
+    async def status_of(path, *arguments):
+        curl = ["curl", "-s", "--noproxy", "*", "-o", os.devnull, "-w", "%{http_code}", *arguments]
+        return (await host.run([*curl, f"http://localhost:8670/{path}"])).output
+
+    paths = "", "metrics", "prometheus/web"
+    assert {await status_of(path) for path in paths} == {"401" if needs_token else "200"}
+    if needs_token:
+        token = (
+            (tmp_path / ("token" if "--token-file" in options else "page-tokens/covey")).read_text().strip()
+        )
+        bearer = "-H", f"Authorization: Bearer {token}"
+        assert {await status_of(path, *bearer) for path in paths} == {"200"}
+        assert await status_of(f"topics/t?token={token}", *bearer) in ("401", "404")
+
+
+@pytest.mark.lan
+async def test_dns_answers_when_systemd_is_notified(lan, tmp_path):
+    (host,) = lan(hosts=1).hosts
+    loop = asyncio.get_running_loop()
+    (config := tmp_path / "agent.toml").write_text("offer.web = {port = 80, check = 'none'}")
+    with (
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
+        host.socket(kind=socket.SOCK_DGRAM) as client,
+    ):
+        manager.setblocking(False)
+        client.setblocking(False)
+        manager.bind(str(tmp_path / "notify"))
+        line = covey_command("agent", "--dns", "8653", "--config", str(config))
+        await host.start(line, env={"NOTIFY_SOCKET": str(tmp_path / "notify")})
+        assert await loop.sock_recv(manager, 100) == b"READY=1"
+        query = dns.message.make_query("web.covey.internal", "A")
+        await loop.sock_sendto(client, query.to_wire(), ("127.0.0.1", 8653))
+        assert dns.message.from_wire(await loop.sock_recv(client, 1000)).answer

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
@@ -11,11 +12,14 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from covey.endpoint import TcpAddress
 from covey.mesh import Node
-from covey.mesh.peer import Peer
+from covey.mesh.events import Entered, Exited
+from covey.mesh.peer import Liveness, Peer
 from covey.security.secret import Secret
+from covey.tools.web.page_token import PageToken
 from covey.tools.web.server import StatusPage
 from covey.tools.web.status import Status
 from covey.tools.web.updates import PageUpdates
@@ -48,6 +52,10 @@ WILD = (
     "w" * 10_000,
     "a b" * 3000,
 )
+ROWS = "[...document.querySelectorAll('tbody tr')].map((row) => row.innerText.trim().replace(/\\s+/g, ' '))"
+CUT_OFF = """
+    [...document.querySelectorAll("td")].filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.innerText)
+"""
 NOTHING = "\u2013"
 WIDTHS = (390, 820, 1440)
 VIEWS = ("map", "topics", "nodes", "services", "offers", "events", "refusals", "interfaces")
@@ -66,7 +74,7 @@ async def browser(devtools_port: int) -> AsyncIterator[Browser]:
         yield tabs
 
 
-def serve(node: Any, *, show_values: bool = True, port: int = 0, **options: float) -> StatusPage:
+def serve(node: Any, *, show_values: bool = True, port: int = 0, **options: Any) -> StatusPage:
     return StatusPage(
         node, Status(node, "secret", ()), TcpAddress("127.0.0.1", port), show_values=show_values, **options
     )
@@ -74,6 +82,16 @@ def serve(node: Any, *, show_values: bool = True, port: int = 0, **options: floa
 
 async def text(page: Page, selector: str) -> str:
     return str(await page.run(f"document.querySelector({selector!r}).innerText"))
+
+
+async def shows(page: Page, selector: str, words: str) -> None:
+    await page.until(f"document.querySelector({selector!r})?.innerText.includes({json.dumps(words)})")
+
+
+async def open_row(page: Page, name: str) -> None:
+    button = f"[...document.querySelectorAll('td button')].find((one) => one.innerText == {name!r})"
+    await page.until(f"Boolean({button})")
+    await page.run(f"{button}.click()")
 
 
 @pytest.mark.parametrize(("nodes", "machines"), [(5, 3), (60, 1), (200, 10)])
@@ -349,10 +367,10 @@ async def test_offers_are_shown_with_the_unhealthy_first(browser: Browser) -> No
     async with serve(fake_mesh(5, 5)) as url:
         page = await browser.open(f"{url}#offers")
         await page.until("document.querySelectorAll('#view tbody tr').length === 2")
-        rows = await page.run(
-            "[...document.querySelectorAll('#view tbody tr')].map((row) => row.textContent)"
-        )
-        assert rows == ["webdown[fd00::2]:8080barn", f"webup10.0.0.1:8080attic<img src=x>, {'c' * 250}"]
+        assert await page.run(ROWS) == [
+            "web down [fd00::2]:8080 barn",
+            f"web up 10.0.0.1:8080 attic <img src=x>, {'c' * 250}",
+        ]
 
 
 async def test_the_headline_counts_the_ports_that_are_down(browser: Browser) -> None:
@@ -364,7 +382,129 @@ async def test_the_headline_counts_the_ports_that_are_down(browser: Browser) -> 
     async with serve(node) as url:
         page = await browser.open(url)
         verdict = "document.querySelector('#verdict').innerText"
-        await page.until(f"{verdict} == '1 of 2 ports is down. All 2 nodes are healthy.'")
+        await page.until(f"{verdict} == '1 of 2 ports is down: db on attic. All 2 nodes are healthy.'")
         assert await page.run("document.querySelector('#light').className") == "mark silent"
         node.offered = [instance("db", "10.0.0.1", 1)]
         await page.until(f"{verdict} == 'All 2 nodes are healthy'")
+
+
+async def test_a_hung_agent_does_not_look_live(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serve(fake_mesh(5, 5)) as url:
+        page = await browser.open(url)
+        await shows(page, "#verdict", "healthy")
+        with monkeypatch.context() as patch:
+            patch.setattr(PageUpdates, "_notify_pages", lambda _: None)
+            await shows(page, "#verdict", "does not answer")
+            await page.run("location.hash = 'nodes'")
+            await shows(page, "[aria-current]", "Nodes")
+        await shows(page, "#verdict", "healthy")
+
+
+async def test_a_focused_table_keeps_its_order_but_not_its_dead_rows(browser: Browser) -> None:
+    node = WatchingNode([peer("b", 1), peer("c", 2), peer("d", 3)])
+    async with serve(node) as url:
+        page = await browser.open(f"{url}#nodes")
+        await shows(page, "tbody", "healthy")
+        await page.run("document.querySelectorAll('td button')[2].focus()")
+        names = "[...document.querySelectorAll('td button')].map((one) => one.innerText).join()"
+        node._peers = [peer("c", 2), peer("d", 3)]
+        await page.until(f"{names} == 'c,d,me'")
+        node._peers = [peer("a", 4), *node._peers]
+        await page.until(f"{names} == 'c,d,me,a'")
+        assert await page.run("document.activeElement.innerText") == "d"
+
+
+@pytest.mark.parametrize(
+    ("view", "row", "next_run", "farewell"),
+    [("nodes", "pi-pub-1", "pi-pub-2", "has left"), ("topics", "t", "22.5", "No running node")],
+)
+async def test_the_panel_follows_a_restart_and_reports_an_exit(
+    browser: Browser, view: str, row: str, next_run: str, farewell: str
+) -> None:
+    old, new = peer("pi-pub-1", 1), peer("pi-pub-2", 2)
+    node = WatchingNode([old], [published("t", old, 21.5)])
+    async with serve(node) as url:
+        page = await browser.open(f"{url}#{view}")
+        await open_row(page, row)
+        node._peers, node._topics = [], []
+        await shows(page, "#detail", farewell)
+        node._peers, node._topics = [new], [published("t", new, 22.5)]
+        await shows(page, "#detail", next_run)
+        assert page.errors == []
+
+
+async def test_values_are_shown_as_they_were_published(browser: Browser) -> None:
+    one = peer()
+    texts = ["01234", "1.10", "12e3", "👩🏽\u200d🔬", "\u0645\u06cc\u200c\u0631\u0648\u0645"]
+    topics = [published(f"t{at}", one, value) for at, value in enumerate([*texts, "a\u200db"])]
+    node = WatchingNode([one], [*topics, published("u", one, "sensor error")])
+    async with serve(node) as url:
+        page = await browser.open(f"{url}#topics")
+        await open_row(page, "u")
+        shown = await page.run("[...document.querySelectorAll('td.latest')].map((one) => one.innerText)")
+        assert shown == [*texts, "a\ufffdb", "sensor error"]
+        await shows(page, "#detail pre", "sensor error")
+        node._topics = [published("u", one, 0.1 + 0.2)]
+        await shows(page, "#detail .big", "0.30000000000000004")
+        await page.until("document.querySelector('.plot svg') && !document.querySelector('#detail pre')")
+
+
+def troubled_mesh() -> WatchingNode:
+    """Return a mesh with a killed and a suspended program, a stored value, a dead port and maintenance."""
+    killed, keeper, agent = peer("killed", 1), peer("keeper", 2), peer("db1-agent-7", 3)
+    suspended = replace(peer("suspended", 4), liveness=Liveness.EVASIVE, last_seen=time.time() - 20)
+    stored = replace(
+        published("temp", keeper, 21.5, rate=0), held="stored", origin="killed", published=time.time() - 3e5
+    )
+    node = WatchingNode([keeper, agent, suspended], [stored])
+    node._events = [Entered(killed), Exited(replace(killed, last_seen=time.time()), "link lost")]
+    node.maintenance = {agent.uuid: "new disk"}
+    node.offered = [replace(instance("db", "192.168.178.120", 15432, state="down"), reason="nothing listens")]
+    return node
+
+
+@pytest.mark.parametrize("width", [320, 390, 1440])
+async def test_each_view_shows_what_matters_at_every_width(browser: Browser, width: int) -> None:
+    expected = {
+        "offers": ["attic", "192.168.178.120:15432", "nothing listens"],
+        "services": ["move"],
+        "events": ["killed or crashed"],
+        "topics": ["days", "stored"],
+        "nodes": ["in maintenance: new disk"],
+    }
+    async with serve(troubled_mesh()) as url:
+        page = await browser.open(url, width)
+        await shows(page, "#note", "is in maintenance: new disk")
+        for view, words in expected.items():
+            await page.run(f"location.hash = {view!r}")
+            for word in words:
+                await shows(page, "tbody", word)
+            assert await page.run(CUT_OFF) == [], view
+            assert await page.run("document.querySelector('td').clientWidth") > 70, view
+
+
+async def test_the_panel_explains_each_trouble(browser: Browser) -> None:
+    async with serve(troubled_mesh()) as url:
+        page = await browser.open(url)
+        for view, row, words in (
+            ("nodes", "killed", "was killed or has crashed"),
+            ("nodes", "suspended", "suspended or too busy"),
+            ("offers", "db", "nothing listens"),
+            ("topics", "temp", "not counted"),
+        ):
+            await page.run(f"location.hash = {view!r}")
+            await open_row(page, row)
+            await shows(page, "#detail", words)
+        assert "Publisher killed (stored) Keeper keeper" in " ".join((await text(page, "#detail")).split())
+
+
+async def test_the_page_works_with_its_token_until_that_is_replaced(browser: Browser, tmp_path: Path) -> None:
+    token = await asyncio.to_thread(PageToken, str(tmp_path / "token"))
+    async with serve(fake_mesh(5, 12), token=token) as url:
+        page = await browser.open(f"{url}#topics")
+        await open_row(page, "barn/thing-1")
+        await shows(page, "#detail pre", "moving")
+        assert await page.run("fetch(document.querySelector('footer a').href).then((answer) => answer.ok)")
+        assert page.errors == []
+        (tmp_path / "token").unlink()
+        await shows(page, "#verdict", "needs a new token")

@@ -39,7 +39,7 @@ class Node(FakeNode):
 def made() -> StatusPage:
     events = (Entered(peer()), Whisper(peer(), (b"between us",)), Exited(peer(), "goodbye"))
     node = Node([peer(), peer("thermo-2", 2)], events, dropped=7)
-    states = "up", "silent", "down", "lost", "hidden"
+    states = "up", "silent", "down", "lost", "hidden", "maintenance"
     node.offered = [instance(state, "10.0.0.1", 80, state=state) for state in states]
     node.offered += [instance("two", "10.0.0.7", 80, state="down"), instance("two", "10.0.0.8", 80)]
     return StatusPage(node, Status(node, "secret", ()), TcpAddress("127.0.0.1", 0))
@@ -74,7 +74,14 @@ async def test_metrics_are_in_prometheus_format(page: str) -> None:
 async def test_each_port_has_one_series_unless_it_is_hidden(page: str) -> None:
     _, text = await get(page + "metrics")
     series = re.findall(r'^covey_port_up{machine="attic",name="(\w+)",port="80"} (\d)', text, re.M)
-    assert series == [("up", "1"), ("silent", "1"), ("down", "0"), ("lost", "0"), ("two", "0")]
+    assert dict(series) == {
+        "up": "1",
+        "silent": "1",
+        "maintenance": "1",
+        "down": "0",
+        "lost": "0",
+        "two": "0",
+    }
 
 
 def test_every_counter_of_a_node_is_exported() -> None:

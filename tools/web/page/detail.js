@@ -1,16 +1,37 @@
-// The side panel: details of the selected node, topic or service, or else the busiest links and topics.
+// The side panel: details of the selected node, topic, service or port, or else the busiest links and topics.
 
-import { stateOf } from "./mesh.js";
+import { endpoint } from "./agent.js";
+import { SLOW_DELAY, isSlow, stateOf } from "./mesh.js";
 import { topicPlot } from "./plot.js";
-import { formatAge, formatByteRate, formatFrequency, formatNumber, formatShort, make, sanitizeLine, setText } from "./text.js";
+import { formatAge, formatByteRate, formatDelay, formatFrequency, formatShort, make, sanitizeLine, setText } from "./text.js";
 
 const MAX_BUSIEST = 7, MAX_LISTED = 6, MAX_NODE_LINKS = 40;
 const LIST_INTERVAL = 5; // seconds between rebuilds of a list
 
-export const valueOf = (topic) => {
-  if (topic.kind === "number") return `${formatNumber(topic.value)} ${sanitizeLine(topic.unit || " ")}`.trim();
-  return topic.kind ? sanitizeLine(topic.text || " ") : "–";
+const MAX_HOLD = 10; // seconds for which a list under the pointer is not rebuilt
+const MAX_BIG_TEXT = 40; // characters of a value that are shown in large type
+
+const SLOW_ADVICE = "Read faster with next_many(), ask only for the newest messages with latest=True, or slow the publisher down with wait=True.";
+const KILLED_ADVICE = "Its program was killed or has crashed; its machine still answered. Read the program's log, and start it again.";
+const EXIT_ADVICE = {
+  "link lost": KILLED_ADVICE,
+  replaced: KILLED_ADVICE,
+  expired: "Its machine has lost power or its network, or its program was suspended or too busy for a minute. If both are running, run covey doctor there.",
+  "not responding": "Its program has stopped reading messages. Check whether it hangs.",
 };
+const SILENT_ADVICE = "If it stays silent for more than ten seconds, its program is suspended or too busy. A node whose machine has vanished is gone by then.";
+const REMOVED = {
+  nodes: "This node has left the mesh.",
+  refused: "This host is no longer being refused.",
+  topics: "No running node publishes this topic any more.",
+  services: "No node offers this service any more.",
+  offers: "This port is no longer offered.",
+};
+
+export const valueOf = (topic) => (topic.kind ? sanitizeLine(topic.text || " ") : "–");
+const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+const advice = (text) => [make("h3", {}, "What to do"), make("p", {}, text)];
+const buttonFor = (root, item) => [...root.querySelectorAll("button")].find((button) => item && button.item === item);
 
 /** Return a label with both ends of a link; each name is truncated separately if space is short. */
 const linkLabel = ({ from, to }) => make("span", { className: "pair" }, make("span", { className: "name" }, from.name), "→", make("span", { className: "name" }, to.name));
@@ -32,21 +53,40 @@ export class Detail {
 
   open(item) {
     if (!this.item) this.previousFocus = document.activeElement;
+    this.title = make("h2", { tabIndex: -1 });
+    this.content = make("div");
+    const close = make("button", { className: "close", ariaLabel: "Close details", onclick: () => this.close() }, "×");
+    this.root.replaceChildren(make("header", {}, this.title, close), this.content);
+    this.root.scrollTop = 0;
+    this.build(item);
+    this.title.focus({ preventScroll: true });
+  }
+
+  build(item) {
     this.item = item;
     this.show = null;
-    const builders = { nodes: this.node, refused: this.node, topics: this.topic, services: this.service };
+    const builders = { nodes: this.node, refused: this.node, topics: this.topic, services: this.service, offers: this.offer };
     const [parts, update] = builders[item.table].call(this, item);
-    const title = make("h2", { tabIndex: -1 }, item.name);
-    const close = make("button", { className: "close", ariaLabel: "Close details", onclick: () => this.close() }, "×");
-    this.root.replaceChildren(make("header", {}, title, close), ...parts);
-    this.update = update;
+    setText(this.title, item.name);
+    this.content.replaceChildren(...parts);
+    this.update = () => (this.mesh.has(item) ? update() : this.followRemoved(item));
     this.listen();
-    this.root.scrollTop = 0;
     this.arrange();
-    update();
+    this.update();
     this.page.refresh();
     this.page.point();
-    title.focus({ preventScroll: true });
+  }
+
+  /** Show what has taken the place of a removed item, or say that it is gone. */
+  followRemoved(item) {
+    const successor = this.mesh.successorOf(item);
+    if (successor) {
+      this.build(successor);
+      return;
+    }
+    this.show = null;
+    this.listen();
+    this.content.replaceChildren(make("p", {}, REMOVED[item.table]));
   }
 
   close() {
@@ -55,7 +95,8 @@ export class Detail {
     this.showBusiest();
     this.page.refresh();
     this.page.point();
-    if (this.previousFocus?.isConnected) this.previousFocus.focus({ preventScroll: true });
+    const opener = this.previousFocus?.isConnected ? this.previousFocus : buttonFor(this.root, this.previousFocus?.item);
+    opener?.focus({ preventScroll: true });
   }
 
   /** Stream the latest value of the selected topic from the agent, while the page is visible and not paused. */
@@ -63,7 +104,7 @@ export class Detail {
     this.stream?.close();
     this.stream = null;
     if (!this.show || !this.page.isListening()) return;
-    this.stream = new EventSource(`topic?id=${this.item.id}`);
+    this.stream = new EventSource(endpoint("topic", { id: this.item.id }));
     this.stream.onmessage = ({ data }) => this.show?.(JSON.parse(data));
   }
 
@@ -74,14 +115,16 @@ export class Detail {
     document.getElementById("stage").classList.toggle("with-detail", isShown);
   }
 
-  /** Wrap `update` so that it runs at most every few seconds, and never while `root` is hovered or focused. */
+  /** Wrap `update` so that it runs at most every few seconds, and less often while `root` is hovered. The focus stays. */
   throttled(root, update) {
     let last = -Infinity;
     return () => {
-      if (this.mesh.tick - last < LIST_INTERVAL && last <= this.mesh.tick) return;
-      if (last > 0 && root.matches(":hover, :focus-within")) return;
+      const interval = root.matches(":hover") ? MAX_HOLD : LIST_INTERVAL;
+      if (this.mesh.tick - last < interval && last <= this.mesh.tick) return;
       last = this.mesh.tick;
+      const focused = root.querySelector(":focus")?.item;
       update();
+      buttonFor(root, focused)?.focus({ preventScroll: true });
     };
   }
 
@@ -109,7 +152,7 @@ export class Detail {
     return make("ul", { className: "bars" }, ...rows.map(([label, rate, item]) => {
       const bar = make("i");
       bar.style.width = `${(100 * rate) / maxRate}%`;
-      return make("li", {}, make("button", { onclick: () => this.open(item) }, make("span", { className: "name" }, label), make("span", {}, formatByteRate(rate)), bar));
+      return make("li", {}, make("button", { item, onclick: () => this.open(item) }, make("span", { className: "name" }, label), make("span", {}, formatByteRate(rate)), bar));
     }));
   }
 
@@ -119,7 +162,7 @@ export class Detail {
   }
 
   link(node) {
-    return node ? make("button", { className: "name", onclick: () => this.open(node) }, node.name) : "unknown";
+    return node ? make("button", { item: node, className: "name", onclick: () => this.open(node) }, node.name) : "unknown";
   }
 
   // -- builders for each kind of item; each returns its elements and a function that updates them
@@ -142,7 +185,7 @@ export class Detail {
   }
 
   about(node) {
-    const { mesh } = this, advice = (text) => [make("h3", {}, "What to do"), make("p", {}, text)];
+    const { mesh } = this;
     if (node.state === "refused") {
       const hasExpired = /expired|ran out/.test(node.reason);
       return advice(hasExpired ? "Renew its certificate, or turn the device off." : "If it is yours, give it this mesh's secret or a certificate. If not, find out who runs it.");
@@ -151,12 +194,13 @@ export class Detail {
     const publishes = own.length ? [make("h3", {}, `Published topics (${own.length})`), this.bars(own.slice(0, MAX_LISTED).map((topic) => [topic.name, topic.volume, topic]))] : [];
     if (node.state !== "well") {
       const waiting = [...mesh.waitingFor(node)];
-      const who = waiting.length ? [make("h3", {}, `${waiting.length} nodes are waiting for its ${own.length} topics`), this.nodeList(waiting)] : [];
-      return [...advice("Check that its machine is on and its program is running. To check the network, run covey doctor there."), ...who];
+      const who = waiting.length ? [make("h3", {}, `${counted(waiting.length, "node")} waiting for its ${counted(own.length, "topic")}`), this.nodeList(waiting)] : [];
+      const remedy = node.state === "silent" ? SILENT_ADVICE : EXIT_ADVICE[node.reason];
+      return [...advice(remedy ?? "Read the log of its program, and run covey doctor on its machine."), ...who];
     }
     const partners = [...mesh.partnersOf(node)].sort(([, a], [, b]) => b - a);
     const talks = partners.length ? [make("h3", {}, `Peers (${partners.length})`), this.bars(partners.slice(0, MAX_LISTED).map(([other, rate]) => [other.name, rate, other]))] : [];
-    const slow = node.lost ? advice("It cannot keep up with its publishers. Subscribe to fewer topics, or reduce the load on its machine.") : [];
+    const slow = isSlow(node) ? advice(`It cannot keep up with its publishers. ${SLOW_ADVICE}`) : [];
     const expiring = node.ends ? advice(`Its certificate expires soon. On the authority's machine, run covey authority renew ${node.name}.`) : [];
     return [...expiring, ...slow, ...talks, ...publishes];
   }
@@ -172,24 +216,42 @@ export class Detail {
     }];
   }
 
+  offer(offer) {
+    const [list, fields] = facts([["Health", ""], ["Why", ""], ["Machine", offer.machine], ["Address", offer.address], ["Tags", ""]]);
+    return [[list], () => {
+      setText(fields.Health, offer.state);
+      setText(fields.Why, sanitizeLine(offer.reason || "–"));
+      setText(fields.Tags, offer.tags.map(sanitizeLine).join(", ") || "–");
+    }];
+  }
+
+  subscribers(topic) {
+    if (topic.held) return [make("h3", {}, "Subscribers"), make("p", {}, `They are not counted for a ${topic.held} value. Each one gets it when it subscribes.`)];
+    const count = topic.readers.length + topic.others;
+    if (!count) return [make("h3", {}, "Subscribers"), make("p", {}, "Nobody. It is not sent anywhere.")];
+    const others = topic.others ? [make("p", { className: "faint" }, `${topic.others} unidentified`)] : [];
+    const slow = topic.delay >= SLOW_DELAY ? advice(`A subscriber cannot keep up. ${SLOW_ADVICE}`) : [];
+    return [make("h3", {}, `Subscribers ${count}`), this.nodeList(this.mesh.readers(topic)), ...others, ...slow];
+  }
+
   topic(topic) {
-    const { mesh } = this, value = make("p"), plot = topicPlot(mesh, topic);
-    const [list, fields] = facts([["Publisher", this.link(mesh.publisher(topic))], ["Rate", ""], ["Volume", ""], ["Multicast", ""], ["Age", ""]]);
-    const readers = make("div"), refresh = this.throttled(readers, () => {
-      const count = topic.readers.length + topic.others;
-      const others = topic.others ? [make("p", { className: "faint" }, `${topic.others} unidentified`)] : [];
-      const nobody = make("p", {}, "Nobody. It is not sent anywhere.");
-      readers.replaceChildren(make("h3", {}, `Subscribers ${count || ""}`), ...(count ? [this.nodeList(mesh.readers(topic)), ...others] : [nobody]));
-    });
+    const { mesh } = this, value = make("p"), plot = topicPlot(mesh, topic), source = this.link(mesh.publisher(topic));
+    const sources = topic.held === "stored" ? [["Publisher", sanitizeLine(topic.origin)], ["Keeper", source]] : [["Publisher", source]];
+    const [list, fields] = facts([...sources, ["Rate", ""], ["Volume", ""], ["Multicast", ""], ["Delay", ""], ["Age", ""]]);
+    const readers = make("div"), refresh = this.throttled(readers, () => readers.replaceChildren(...this.subscribers(topic)));
+    const gone = make("p", { className: "warning" }, "Its publisher is gone. This is the last known state.");
     if (mesh.self.values) this.show = plot.show;
-    return [[value, plot.root, list, readers], () => {
+    return [[gone, value, plot.root, list, readers], () => {
+      const isNumber = topic.kind === "number", text = isNumber ? sanitizeLine(topic.exact) : valueOf(topic);
+      gone.hidden = mesh.publisher(topic)?.state !== "gone";
       value.hidden = !topic.kind || topic.kind === "text";
-      value.className = topic.kind === "number" ? "big" : "faint";
-      setText(value, valueOf(topic));
+      value.className = isNumber && text.length <= MAX_BIG_TEXT ? "big" : "faint value";
+      setText(value, text);
       plot.update();
       setText(fields.Rate, formatFrequency(topic.rate));
       setText(fields.Volume, formatByteRate(topic.volume));
       setText(fields.Multicast, topic.multicast ? `to ${topic.multicast} of ${topic.readers.length + topic.others} subscribers` : "not used");
+      setText(fields.Delay, topic.delay ? `${formatDelay(topic.delay)} at the slowest subscriber` : "none");
       setText(fields.Age, formatAge(mesh.age(topic)) + (mesh.isLate(topic) ? ", late" : ""));
       refresh();
     }];

@@ -1,13 +1,15 @@
 // The page's model: the state of the mesh as the agent reports it, with two minutes of history.
 
-import { formatAge, formatDuration, formatShort, sanitizeLine } from "./text.js";
+import { formatDelay, formatDuration, formatShort, sanitizeLine } from "./text.js";
 
 export const HISTORY = 120; // seconds
 const REFUSED_TTL = 600; // seconds for which a refused host is shown among the nodes
 
 const MAX_GAP = 8; // seconds without an update that leave no gap in the history, since rates are averages
+export const SLOW_DELAY = 5; // seconds behind from which a subscriber is slow, as in its own warning
+const RESTART_OVERLAP = 10; // seconds for which a killed node may still look healthy beside its successor
 
-const empty = () => new Float32Array(HISTORY).fill(NaN);
+const empty = () => new Float64Array(HISTORY).fill(NaN);
 
 function pushSample(values, value) {
   values.copyWithin(0, 1);
@@ -24,6 +26,7 @@ export class Mesh {
   clear() {
     this.tick = 0; // seconds of history recorded so far
     this.now = 0;
+    this.staleFor = 0; // seconds since the last update, while the page is paused or disconnected
     this.layoutVersion = 0; // incremented when nodes appear, disappear or move
     this.tables = { nodes: new Map(), topics: new Map(), links: new Map(), services: new Map(), offers: new Map(), events: new Map(), refusals: new Map(), interfaces: new Map(), total: new Map() };
     this.history = { bytes: empty(), messages: empty(), lost: empty() };
@@ -41,6 +44,7 @@ export class Mesh {
   update(changes) {
     const elapsed = this.now ? Math.min(HISTORY, Math.max(1, Math.round(changes.now - this.now))) : 1;
     this.now = changes.now;
+    this.staleFor = 0;
     for (const [name, table] of Object.entries(this.tables)) this.merge(name, table, changes[name] ?? {});
     this.isNew = false;
     if (changes.refusals) this.findRefused();
@@ -56,7 +60,7 @@ export class Mesh {
       }
       const known = table.get(id);
       if (name === "nodes" && (!known || "machine" in fields || "name" in fields)) this.layoutVersion += 1;
-      const row = known ?? { id, table: name };
+      const row = known ?? { id, table: name, firstSeen: this.now };
       if (!known) table.set(id, row);
       if (name === "topics" && !known) Object.assign(row, { values: empty(), rates: empty() });
       Object.assign(row, fields);
@@ -73,6 +77,7 @@ export class Mesh {
   record(isNow) {
     this.tick += 1;
     const total = this.total;
+    for (const node of this.tables.nodes.values()) if (node.state === "well") node.lastWell = this.now;
     for (const [name, values] of Object.entries(this.history)) pushSample(values, isNow ? total?.[name] : NaN);
     for (const topic of this.tables.topics.values()) {
       pushSample(topic.rates, isNow ? topic.rate : NaN);
@@ -113,8 +118,19 @@ export class Mesh {
   known(ids) { return ids.map((id) => this.node(id)).filter(Boolean); }
   publisher(topic) { return this.node(topic.from); }
   readers(topic) { return this.known(topic.readers); }
-  age(topic) { return Math.max(0, this.now - topic.at); }
+  age(topic) { return Math.max(0, this.now - topic.at) + this.staleFor; }
+  has(row) { return (row.table === "refused" ? this.refused.get(row.endpoint) : this.tables[row.table].get(row.id)) === row; }
   topicsOf(node) { return this.topics.filter((topic) => topic.from === node.id); }
+
+  /** Return the row that has taken the place of a removed one, such as the next run of a program. */
+  successorOf(row) {
+    if (row.table === "refused") return this.refused.get(row.endpoint);
+    if (row.table === "topics") return this.topics.filter((topic) => topic.name === row.name).sort((a, b) => b.at - a.at)[0];
+    if (row.table !== "nodes") return this.tables[row.table].get(row.id);
+    // A worker of the same name that was running all along is no successor.
+    const earliest = Math.max(row.firstSeen, (row.lastWell ?? 0) - RESTART_OVERLAP);
+    return this.members.findLast((node) => node.program === row.program && node.firstSeen > earliest);
+  }
 
   /** Return the links between known nodes, each with its rate. */
   get links() {
@@ -143,20 +159,33 @@ export class Mesh {
   /** Return whether the next message on a regularly published topic is overdue. */
   isLate(topic) {
     const usual = Math.max(...topic.rates.filter((rate) => rate > 0));
-    const age = this.age(topic);
+    const age = this.now - topic.at;
     return usual > 0 && age > 5 && age > 4 / usual;
   }
 }
 
+export const isSlow = (node) => Boolean(node.lost) || node.delay >= SLOW_DELAY;
+
 /** Return the state to display: a node that is alive but cannot keep up is "slow". */
-export const healthOf = (node) => (node.state === "well" && node.lost ? "slow" : node.state === "gone" ? "silent" : node.state);
+export const healthOf = (node) => (node.state === "well" && isSlow(node) ? "slow" : node.state === "gone" ? "silent" : node.state);
+
+/** Return how a slow node falls behind. */
+export function slownessOf(node) {
+  const signs = [node.delay >= SLOW_DELAY && `${formatDelay(node.delay)} behind`, node.lost && `losing ${formatShort(node.lost)} /s`];
+  return signs.filter(Boolean).join(", ");
+}
+
+const EXITS = { "link lost": "killed or crashed", replaced: "killed or crashed", expired: "stopped answering" };
+
+/** Return the reason of an exit in plain words. */
+export const explainExit = (reason) => (Object.hasOwn(EXITS, reason) ? `${EXITS[reason]} (${reason})` : reason);
 
 export function stateOf(node, now) {
-  const elapsed = formatAge(now - node.heard);
-  switch (node.state) {
-    case "silent": return `silent for ${elapsed}`;
-    case "gone": return `gone for ${elapsed}: ${node.reason}`;
-    case "refused": return `refused: ${sanitizeLine(node.reason)}`;
-    default: return node.lost ? `slow: losing ${formatShort(node.lost)} /s` : node.ends ? `healthy, certificate expires in ${formatDuration(Math.max(0, node.ends - now))}` : "healthy";
-  }
+  const elapsed = formatDuration(Math.max(0, now - node.heard));
+  if (node.state === "silent") return `silent for ${elapsed}`;
+  if (node.state === "gone") return `gone for ${elapsed}: ${explainExit(node.reason)}`;
+  if (node.state === "refused") return `refused: ${sanitizeLine(node.reason)}`;
+  if (isSlow(node)) return `slow: ${slownessOf(node)}`;
+  if (node.maintenance) return `in maintenance: ${sanitizeLine(node.maintenance)}`;
+  return node.ends ? `healthy, certificate expires in ${formatDuration(Math.max(0, node.ends - now))}` : "healthy";
 }

@@ -1,14 +1,17 @@
 // The status page: health summary, views, search and keyboard shortcuts. `docs/agent.md` describes it for users.
 
+import { endpoint } from "./agent.js";
 import { Detail, valueOf } from "./detail.js";
 import { MeshMap } from "./map.js";
-import { Mesh, healthOf, stateOf } from "./mesh.js";
+import { Mesh, SLOW_DELAY, explainExit, healthOf, slownessOf, stateOf } from "./mesh.js";
 import { Table, lineThrough, spark } from "./table.js";
-import { attempt, formatAge, formatByteRate, formatDuration, formatFrequency, formatShort, formatTime, make, sanitizeLine, setText } from "./text.js";
+import { attempt, formatAge, formatByteRate, formatDelay, formatDuration, formatFrequency, formatShort, formatTime, make, sanitizeLine, setText } from "./text.js";
 
 const element = (id) => document.getElementById(id);
 const mesh = new Mesh();
 const RETRY = 3000; // milliseconds
+const PATIENCE = 6000; // milliseconds without an update after which the agent does not answer
+const MAX_NAMED_PORTS = 2;
 const MAX_TROUBLES = 6, MAX_ON_PHONES = 3;
 const EVENT_LABELS = {
   entered: "entered", evasive: "fell silent", joined: "joined", left: "left", offered: "offers", withdrew: "withdrew",
@@ -45,10 +48,14 @@ const names = (nodes, others = 0) => {
   if (!count) return "nobody";
   return nodes.length ? `${nodes[0].name}${count > 1 ? ` +${count - 1}` : ""}` : `${count} unknown`;
 };
-const readers = (topic) => (topic.multicast
-  ? `${topic.readers.length + topic.others} (${topic.multicast} multicast)`
-  : names(mesh.readers(topic), topic.others));
-const publisher = (topic) => (topic.holder ? sanitizeLine(topic.holder) : mesh.publisher(topic)?.name ?? "unknown");
+function readers(topic) {
+  if (topic.held) return "not counted";
+  if (topic.multicast) return `${topic.readers.length + topic.others} (${topic.multicast} multicast)`;
+  return names(mesh.readers(topic), topic.others);
+}
+const isDown = (offer) => offer.state === "down" || offer.state === "lost";
+const reasonOf = (offer) => sanitizeLine(offer.reason || " ");
+const publisher = (topic) => (topic.held ? sanitizeLine(topic.origin) : mesh.publisher(topic)?.name ?? "unknown");
 
 /** Return the node that an event or a refusal is about. */
 function nodeOf(row) {
@@ -69,7 +76,7 @@ const isTrouble = (event) => event.event === "evasive" || (event.event === "exit
 const whoOf = (event) => sanitizeLine(event.name || event.who || event.source || event.node || " ");
 function detailsOf(event) {
   const { group, service, reason, count, offence, link } = event;
-  const parts = [offence, group && `group ${group}`, service && `service ${service}`, reason, link, count > 1 && `${count} times`];
+  const parts = [offence, group && `group ${group}`, service && `service ${service}`, explainExit(reason), link, count > 1 && `${count} times`];
   return sanitizeLine(parts.filter(Boolean).join(", ") || " ");
 }
 
@@ -77,7 +84,7 @@ const found = {
   nodes: () => mesh.members.filter(page.isFound),
   topics: () => mesh.topics.filter((topic) => page.matches(topic.name, topic.kind ?? "", publisher(topic), mesh.isLate(topic) ? "late" : "", ...mesh.readers(topic).map((node) => node.name))),
   services: () => mesh.services.filter((row) => page.matches(row.name, ...mesh.known(row.by).map((node) => node.name))),
-  offers: () => mesh.offers.filter((row) => page.matches(row.name, row.machine, row.address, row.state, ...row.tags)),
+  offers: () => mesh.offers.filter((row) => page.matches(row.name, row.machine, row.address, row.state, row.reason, ...row.tags)),
   events: () => mesh.events.filter((event) => page.matches(labelOf(event), whoOf(event), detailsOf(event))),
   refusals: () => mesh.refusals.filter((row) => page.matches(row.offence, row.source, row.machine, row.reason)),
   interfaces: () => mesh.interfaces.filter((row) => page.matches(row.name, row.address ?? "", row.reason)),
@@ -87,7 +94,7 @@ page.found = found;
 // ---------------------------------------------------------------- views
 
 const RANKS = { silent: 0, slow: 1, well: 2 };
-const HEALTH_RANKS = { lost: 0, hidden: 1, down: 2, silent: 3, up: 4 };
+const HEALTH_RANKS = { lost: 0, hidden: 1, down: 2, maintenance: 3, silent: 4, up: 5 };
 const quiet = (is) => (is ? "quiet" : "");
 
 function drawLine(topic, path) {
@@ -97,12 +104,16 @@ function drawLine(topic, path) {
   path.setAttribute("d", lineThrough(values, { width: 100, height: 20, ...scale }));
 }
 
+/** Return what a narrow screen would otherwise conceal about a topic. */
+const remarkOn = (topic) => (topic.delay ? `${formatDelay(topic.delay)} behind` : topic.held ?? "");
+
 function topicColumns() {
   const columns = [
-    { label: "Topic", text: (row) => row.name, value: (row) => row.name },
-    { label: "Latest", text: valueOf, value: (row) => (row.kind === "number" ? row.value : valueOf(row)), className: "number latest", stateClass: (row) => (mesh.isLate(row) ? "late" : ""), width: "132px" },
-    { label: "Last 2 min", className: "lines", width: "130px", value: (row) => row.rate, draw: drawLine },
-    { label: "Age", text: (row) => formatAge(mesh.age(row)), value: (row) => mesh.age(row), stateClass: (row) => (mesh.isLate(row) ? "late" : "quiet"), className: "number c2", width: "72px" },
+    { label: "Topic", text: (row) => row.name, value: (row) => row.name, more: remarkOn },
+    { label: "Latest", text: valueOf, value: (row) => (row.kind === "number" ? row.value : valueOf(row)), className: "number latest", stateClass: (row) => (mesh.isLate(row) ? "late" : ""), width: "160px", phoneWidth: "34%" },
+    { label: "Last 2 min", className: "c2", width: "130px", value: (row) => row.rate, draw: drawLine },
+    { label: "Age", text: (row) => formatAge(mesh.age(row)), value: (row) => mesh.age(row), stateClass: (row) => (mesh.isLate(row) ? "late" : "quiet"), className: "number", width: "80px", phoneWidth: "72px" },
+    { label: "Delay", text: (row) => (row.delay ? formatDelay(row.delay) : "–"), value: (row) => row.delay, stateClass: (row) => (row.delay >= SLOW_DELAY ? "late" : "quiet"), className: "number c2", width: "72px" },
     { label: "Rate", text: (row) => formatFrequency(row.rate), value: (row) => row.rate, className: mesh.self.values ? "number c2" : "number", width: "86px" },
     { label: "Volume", text: (row) => formatByteRate(row.volume), value: (row) => row.volume, className: "number c2", width: "92px" },
     { label: "Publisher", text: publisher, value: publisher, className: "c3", width: "16%" },
@@ -120,7 +131,7 @@ const views = {
   nodes: { label: "Nodes", make: () => new Table(page, {
     columns: [
       { label: "Name", text: (row) => row.name, value: (row) => row.name },
-      { label: "State", text: (row) => stateOf(row, mesh.now), value: (row) => RANKS[healthOf(row)], stateClass: healthOf, width: "210px" },
+      { label: "State", text: (row) => stateOf(row, mesh.now), value: (row) => RANKS[healthOf(row)], stateClass: healthOf, className: "why", width: "26%", phoneWidth: "50%" },
       { label: "Machine", text: (row) => row.machine, value: (row) => row.machine, className: "c2", width: "110px" },
       { label: "Sends", text: (row) => formatByteRate(row.out), value: (row) => row.out, className: "number c2", width: "96px" },
       { label: "Receives", text: (row) => formatByteRate(row.in), value: (row) => row.in, className: "number c2", width: "96px" },
@@ -132,8 +143,8 @@ const views = {
   }) },
   services: { label: "Services", make: () => new Table(page, {
     columns: [
-      { label: "Service", text: (row) => row.name, value: (row) => row.name },
-      { label: "Offered by", text: (row) => names(mesh.known(row.by)), value: (row) => row.by.length, width: "34%" },
+      { label: "Service", text: (row) => row.name, value: (row) => row.name, more: (row) => names(mesh.known(row.by)) },
+      { label: "Offered by", text: (row) => names(mesh.known(row.by)), value: (row) => row.by.length, className: "c2", width: "34%" },
       { label: "Calls", text: (row) => formatFrequency(row.calls), value: (row) => row.calls, className: "number", width: "86px" },
       { label: "Failed", text: (row) => formatFrequency(row.failed), value: (row) => row.failed, stateClass: (row) => (row.failed ? "problem" : "quiet"), className: "number", width: "86px" },
       { label: "Latency", text: (row) => (row.wait === null ? "–" : `${formatShort(row.wait)} ms`), value: (row) => row.wait, className: "number c2", width: "100px" },
@@ -142,19 +153,20 @@ const views = {
   }) },
   offers: { label: "Offers", make: () => new Table(page, {
     columns: [
-      { label: "Name", text: (row) => row.name, value: (row) => row.name },
-      { label: "Health", text: (row) => row.state, value: (row) => HEALTH_RANKS[row.state], stateClass: (row) => (row.state === "up" ? "well" : "problem"), width: "80px" },
-      { label: "Address", text: (row) => row.address, value: (row) => row.address, width: "30%" },
-      { label: "Machine", text: (row) => row.machine, value: (row) => row.machine, className: "c2", width: "16%" },
-      { label: "Tags", text: (row) => row.tags.map(sanitizeLine).join(", "), value: (row) => row.tags.join(), className: "c3", width: "24%" },
+      { label: "Name", text: (row) => row.name, value: (row) => row.name, more: (row) => `${row.machine}\n${row.address}` },
+      { label: "Health", text: (row) => row.state, value: (row) => HEALTH_RANKS[row.state], more: (row) => row.reason && reasonOf(row), stateClass: (row) => ({ up: "well", maintenance: "quiet" })[row.state] ?? "problem", width: "110px", phoneWidth: "48%" },
+      { label: "Why", text: reasonOf, value: reasonOf, className: "c2", width: "26%" },
+      { label: "Address", text: (row) => row.address, value: (row) => row.address, className: "c2 why", width: "20%" },
+      { label: "Machine", text: (row) => row.machine, value: (row) => row.machine, className: "c2", width: "13%" },
+      { label: "Tags", text: (row) => row.tags.map(sanitizeLine).join(", "), value: (row) => row.tags.join(), className: "c3", width: "18%" },
     ],
-    rows: found.offers, sort: 1, emptyText: "No ports are offered.",
+    rows: found.offers, open: page.open, sort: 1, emptyText: "No ports are offered.",
   }) },
   events: { label: "Events", make: () => new Table(page, {
     columns: [
-      { label: "Time", text: (row) => formatTime(row.time), value: (row) => row.time, className: "quiet", width: "88px" },
-      { label: "What", text: labelOf, value: labelOf, stateClass: (row) => (row.event === "refused" ? "refused" : isTrouble(row) ? "silent" : ""), width: "120px" },
-      { label: "Who", text: whoOf, value: whoOf },
+      { label: "Time", text: (row) => formatTime(row.time), value: (row) => row.time, className: "quiet", width: "88px", phoneWidth: "76px" },
+      { label: "What", text: labelOf, value: labelOf, stateClass: (row) => (row.event === "refused" ? "refused" : isTrouble(row) ? "silent" : ""), className: "why", width: "120px", phoneWidth: "76px" },
+      { label: "Who", text: whoOf, value: whoOf, more: (row) => detailsOf(row).trim() },
       { label: "Details", text: detailsOf, value: detailsOf, className: "c2", width: "40%" },
     ],
     rows: found.events, open: openNodeOf, sort: 0, descending: true, emptyText: "No events yet.",
@@ -213,7 +225,7 @@ for (const [name, { label }] of Object.entries(views)) {
 
 function troubleOf(node) {
   if (node.state === "refused") return "refused";
-  if (node.state === "well") return `losing ${formatShort(node.lost)} /s`;
+  if (node.state === "well") return slownessOf(node);
   return `${node.state} ${formatAge(mesh.now - node.heard)}`;
 }
 
@@ -233,12 +245,14 @@ function showTroubles(troubled) {
 
 function showHealth(troubled) {
   const members = mesh.members, well = members.filter((node) => healthOf(node) === "well").length, verdict = element("verdict");
-  const ports = mesh.offers.length, down = mesh.offers.filter((row) => row.state === "down" || row.state === "lost").length;
+  const ports = mesh.offers.length, failed = mesh.offers.filter(isDown), down = failed.length;
   element("light").className = `mark ${well < members.length || down ? "silent" : ""}`;
   const isAlone = members.length === 1;
   const ofPeers = well === members.length ? `All ${well} nodes are healthy` : `${well} of ${members.length} nodes are healthy`;
   const ofNodes = isAlone ? "No other nodes yet" : ofPeers;
-  const ofPorts = `${down} of ${ports} ${ports === 1 ? "port" : "ports"} ${down === 1 ? "is" : "are"} down`;
+  const named = failed.slice(0, MAX_NAMED_PORTS).map((offer) => `${offer.name} on ${offer.machine}`).join(", ");
+  const unnamed = down > MAX_NAMED_PORTS ? ` and ${down - MAX_NAMED_PORTS} more` : "";
+  const ofPorts = `${down} of ${ports} ${ports === 1 ? "port" : "ports"} ${down === 1 ? "is" : "are"} down: ${named}${unnamed}`;
   setText(verdict, down ? `${ofPorts}. ${ofNodes}.` : ofNodes);
   const why = mesh.total.why_alone ? `${mesh.total.why_alone}. ` : "";
   const advice = `${why}Start a node of this mesh on another machine. If the two do not see each other, covey doctor says why.`;
@@ -248,7 +262,9 @@ function showHealth(troubled) {
   const ends = expiring.slice(0, MAX_ON_PHONES).map((node) => `${node.name} in ${formatDuration(Math.max(0, node.ends - mesh.now))}`);
   const further = expiring.length > ends.length ? ` and ${expiring.length - ends.length} more` : "";
   const renewal = ends.length && `Certificates expire soon: ${ends.join(", ")}${further}. Renew them with covey authority renew.`;
-  const notes = [renewal, isAlone && advice, mesh.self.trust === "open" && open, mesh.self.hears !== "everything" && restriction].filter(Boolean);
+  const maintenance = members.filter((node) => node.maintenance).map((node) => `${node.machine} is in maintenance: ${sanitizeLine(node.maintenance)}.`);
+  const pause = isPaused && `Paused: this is the state at ${formatTime(mesh.now)}.`;
+  const notes = [pause, ...maintenance, renewal, isAlone && advice, mesh.self.trust === "open" && open, mesh.self.hears !== "everything" && restriction].filter(Boolean);
   setText(element("note"), notes.join(" "));
   element("note").hidden = !notes.length;
   showTroubles(troubled);
@@ -256,7 +272,8 @@ function showHealth(troubled) {
 
 function showSummary() {
   if (isDisconnected) {
-    setText(element("verdict"), mesh.self ? `${sanitizeLine(mesh.self.name)} does not answer. This is its last known state.` : "The agent does not answer.");
+    const silence = mesh.self ? `${sanitizeLine(mesh.self.name)} does not answer. This is its last known state.` : "The agent does not answer.";
+    setText(element("verdict"), isLockedOut ? "The agent needs a new token. Open the URL that it has printed." : silence);
     element("light").className = "mark silent";
     return;
   }
@@ -268,6 +285,9 @@ function showSummary() {
     line.firstChild.setAttribute("d", lineThrough(values, { width: 100, height: 20, low: 0, high: 1.5 * Math.max(1, ...values.filter((value) => value > 0)) }));
     if (name === "lost") readout.className = mesh.total?.lost ? "lossy" : "";
   }
+}
+
+function showTabs() {
   Object.keys(views).forEach((name, index) => {
     const button = element("views").children[index], count = name === "map" ? "" : found[name]().length;
     if (name === page.view) button.ariaCurrent = "page";
@@ -279,18 +299,24 @@ function showSummary() {
 function refresh() {
   if (!mesh.tick) return;
   attempt(showSummary);
+  attempt(showTabs);
   current?.update();
 }
 
 // ---------------------------------------------------------------- updates from the agent
 
-let stream = null, isDisconnected = false, isPaused = false;
+let stream = null, isDisconnected = false, isLockedOut = false, isPaused = false;
+let watchdog = 0, updatedAt = 0;
 
 function onStreamMessage({ data }) {
   const changes = JSON.parse(data);
-  setDisconnected(false);
+  expectUpdate();
   if (changes.self) {
-    if (mesh.self && mesh.self.uuid !== changes.self.uuid) location.reload(); // a new agent may serve a different version of the page
+    isLockedOut = false;
+    if (mesh.self && mesh.self.uuid !== changes.self.uuid) {
+      history.replaceState({ search: element("search").value }, "");
+      location.reload(); // a new agent may serve a different version of the page
+    }
     mesh.begin(changes.self);
     const trust = mesh.self.trust === "open" ? "the open, unencrypted" : "the encrypted";
     document.title = `${sanitizeLine(mesh.self.name)} · covey`;
@@ -300,6 +326,8 @@ function onStreamMessage({ data }) {
   }
   const isFirst = !mesh.tick;
   mesh.update(changes);
+  updatedAt = Date.now();
+  setDisconnected(false);
   attempt(() => (isFirst ? show(location.hash.slice(1)) : refresh()));
   attempt(() => detail.update());
 }
@@ -316,7 +344,8 @@ function listen() {
   const isWanted = !isPaused && !document.hidden;
   if (isWanted === Boolean(stream)) return;
   stream?.close();
-  stream = isWanted ? new EventSource("changes") : null;
+  stream = isWanted ? new EventSource(endpoint("changes")) : null;
+  expectUpdate();
   if (stream) Object.assign(stream, { onmessage: onStreamMessage, onerror: onStreamError });
   detail.listen();
 }
@@ -327,6 +356,30 @@ function onStreamError({ target }) {
   if (target !== stream || target.readyState !== EventSource.CLOSED) return;
   stream = null;
   setTimeout(listen, RETRY);
+  fetch(endpoint("."), { method: "HEAD" }).then(({ status }) => {
+    isLockedOut = status === 401;
+    showSummary();
+  }, () => {}); // the agent does not answer, as the page already says
+}
+
+/** A hung agent or proxy leaves the connection open, so only a timeout reveals it. */
+function expectUpdate() {
+  clearTimeout(watchdog);
+  if (!stream) return;
+  watchdog = setTimeout(() => {
+    setDisconnected(true);
+    stream?.close();
+    stream = null;
+    listen();
+  }, PATIENCE);
+}
+
+/** Let the values grow older while no updates arrive. */
+function ageValues() {
+  if (!mesh.tick || !(isPaused || isDisconnected)) return;
+  mesh.staleFor = (Date.now() - updatedAt) / 1000;
+  refresh();
+  attempt(() => detail.update());
 }
 
 element("search").addEventListener("input", (event) => page.search(event.target.value));
@@ -335,6 +388,7 @@ element("pause").addEventListener("click", (event) => {
   event.target.classList.toggle("on", isPaused);
   setText(event.target, isPaused ? "Resume" : "Pause");
   listen();
+  refresh();
 });
 addEventListener("hashchange", () => show(location.hash.slice(1)));
 document.addEventListener("visibilitychange", listen);
@@ -347,4 +401,10 @@ addEventListener("keydown", (event) => {
   if (event.target.matches("input")) page.search("");
   else if (detail.item) detail.close();
 });
+for (const link of document.querySelectorAll("footer a")) link.href = endpoint(link.getAttribute("href"));
+if (history.state?.search) {
+  page.search(history.state.search);
+  history.replaceState(null, "");
+}
+setInterval(ageValues, 1000);
 listen();

@@ -136,6 +136,9 @@ export function topicPlot(mesh, topic) {
     } else if (content.kind === "text") {
       newest = content;
       box.replaceChildren(make("pre", { tabIndex: 0 }, sanitize(content.text)));
+    } else {
+      if (!root.isConnected) box.replaceChildren(root);
+      update();
     }
   };
   return { root: box, update, show };

@@ -34,7 +34,8 @@ export function spark() {
 
 /**
  * Each column has a `label`, the functions `text` and `value`, and optionally `draw`, `stateClass`,
- * `className`, `width`. `page` provides the mesh, the search terms and the current selection.
+ * `className`, `width` and `phoneWidth`. Its function `more` returns a second line for narrow screens, which hide
+ * some columns. `page` provides the mesh, the search terms and the current selection.
  */
 export class Table {
   constructor(page, { columns, rows, open, sort = 0, descending = false, emptyText }) {
@@ -69,7 +70,8 @@ export class Table {
     const isNumber = column.className?.includes("number");
     const button = make("button", { className: isNumber ? "number" : "", onclick: () => this.sortBy(index) }, column.label);
     const cell = make("th", { scope: "col", className: column.className ?? "" }, button);
-    if (column.width) cell.style.width = column.width;
+    if (column.width) cell.style.setProperty("--width", column.width);
+    if (column.phoneWidth) cell.style.setProperty("--phone-width", column.phoneWidth);
     return cell;
   }
 
@@ -88,13 +90,16 @@ export class Table {
     this.lines[next]?.querySelector("button")?.focus({ preventScroll: true });
   }
 
-  /** Rebuild and sort the rows. */
-  arrange() {
+  /** Rebuild and sort the rows. With `keepOrder`, new rows only take the places of removed ones, or come last. */
+  arrange({ keepOrder = false } = {}) {
+    const focused = this.body.querySelector("tr:focus-within")?.row;
     const { value } = this.columns[this.sort], sign = this.descending ? -1 : 1;
     const compare = (a, b) => (typeof a === "string" ? naturalOrder(a, String(b)) : (a ?? -1) - (b ?? -1));
-    const rows = this.rows().map((row) => [attempt(() => value(row)), row])
+    const sorted = this.rows().map((row) => [attempt(() => value(row)), row])
       .sort(([a, one], [b, other]) => sign * compare(a, b) || naturalOrder(one.name ?? "", other.name ?? ""))
       .map(([, row]) => row);
+    const rows = keepOrder ? this.inShownOrder(sorted) : sorted;
+    this.count = rows.length;
     const remaining = rows.length - this.maxRows;
     if (remaining > 0) rows.length = this.maxRows;
     this.moreButton.hidden = remaining <= 0;
@@ -111,11 +116,19 @@ export class Table {
         this.fill(line);
       }
     });
+    if (keepOrder) this.lines[rows.indexOf(focused)]?.querySelector("button")?.focus({ preventScroll: true });
     this.table.hidden = !rows.length;
     this.empty.hidden = Boolean(rows.length);
     const isSearching = this.page.words.length > 0;
     setText(this.empty, isSearching ? "Nothing here matches the search. The counts on the tabs show which views have matches." : this.emptyText);
     this.sorted = this.page.mesh.tick;
+  }
+
+  inShownOrder(rows) {
+    const current = new Set(rows), shown = new Set(this.lines.map((line) => line.row));
+    const added = rows.filter((row) => !shown.has(row));
+    const kept = [...shown].map((row) => (current.has(row) ? row : added.shift()));
+    return [...kept.filter(Boolean), ...added];
   }
 
   setLength(length) {
@@ -134,8 +147,9 @@ export class Table {
 
   newLine() {
     return make("tr", { className: this.open ? "opens" : "" }, ...this.columns.map((column, index) => {
-      const content = column.draw ? [spark()] : index === 0 && this.open ? [make("button")] : [];
-      return make("td", { className: column.className ?? "" }, ...content);
+      const content = column.draw ? spark() : make(index === 0 && this.open ? "button" : "span");
+      const more = column.more ? [make("small")] : [];
+      return make("td", { className: column.className ?? "" }, content, ...more);
     }));
   }
 
@@ -143,17 +157,20 @@ export class Table {
     this.columns.forEach((column, index) => attempt(() => {
       const cell = line.cells[index];
       if (column.draw) column.draw(line.row, cell.firstChild.firstChild);
-      else setText(index === 0 && this.open ? cell.firstChild : cell, column.text(line.row));
+      else setText(cell.firstChild, column.text(line.row));
+      if (column.more) setText(cell.lastChild, column.more(line.row));
       const stateClass = `${column.className ?? ""} ${column.stateClass?.(line.row) ?? ""}`;
       if (cell.className !== stateClass) cell.className = stateClass;
     }));
     line.classList.toggle("chosen", this.page.isOpen(line.row));
   }
 
-  /** Refresh the visible rows. They are not reordered while the table is hovered or focused. */
+  /** Refresh the visible rows. Their order is held while the table is hovered or focused. */
   update() {
     const isDue = this.page.mesh.tick - this.sorted >= RESORT_INTERVAL || !this.lines.length;
-    if (isDue && !this.body.matches(":hover, :focus-within")) this.arrange();
+    const rows = new Set(this.rows());
+    const haveRowsChanged = rows.size !== this.count || this.lines.some((line) => !rows.has(line.row));
+    if (isDue || haveRowsChanged) this.arrange({ keepOrder: this.body.matches(":hover, :focus-within") });
     for (const line of this.lines) if (line.isVisible) this.fill(line);
   }
 }

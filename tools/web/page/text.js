@@ -31,10 +31,13 @@ export function attempt(work) {
 }
 
 // Invisible characters and bidirectional overrides must not hide or forge a name.
-const INVISIBLE = /(?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cs}]/gu;
+const INVISIBLE = /(?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Co}\p{Cs}]/u;
+// A joiner or non-joiner has a visible effect after an emoji, and in Arabic and Indic scripts. So have the tags of a flag.
+const SHAPING = /[\p{Extended_Pictographic}\p{Emoji_Modifier}\ufe0f\u0620-\u06d5\u0900-\u0dff][\u200c\u200d]|\u{1f3f4}[\u{e0061}-\u{e007a}]{5}\u{e007f}/u;
+const SHAPING_OR_INVISIBLE = new RegExp(`(${SHAPING.source})|${INVISIBLE.source}`, "gu");
 
 /** Return untrusted text with each invisible character replaced by U+FFFD. */
-export const sanitize = (text) => text.replace(INVISIBLE, "\ufffd");
+export const sanitize = (text) => text.replace(SHAPING_OR_INVISIBLE, (_, shaping) => shaping ?? "\ufffd");
 
 /** Like `sanitize`, but also replace newlines and tabs. */
 export const sanitizeLine = (text) => sanitize(text).replace(/[\n\t]/g, "\ufffd") || "(no name)";
@@ -70,6 +73,8 @@ export function formatDuration(seconds) {
 
 export const formatAge = (seconds) => (seconds < 1.5 ? "now" : formatDuration(seconds));
 
+export const formatDelay = (seconds) => (seconds < 10 ? `${seconds.toFixed(1)} s` : formatDuration(seconds));
+
 export const formatTime = (seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB");
 
 /** Compare strings in natural order: `node-2` comes before `node-10`. */
@@ -79,6 +84,6 @@ export const naturalOrder = new Intl.Collator("en", { numeric: true }).compare;
 export function formatNumber(value) {
   const size = Math.abs(value);
   if (Number.isInteger(value) && size < 1e15) return value.toLocaleString("en");
-  if (size >= 1e9 || size < 1e-3) return value.toExponential(2);
+  if (size >= 1e15 || size < 1e-3) return value.toExponential(2);
   return value.toLocaleString("en", { maximumFractionDigits: size < 1 ? 4 : size < 100 ? 2 : 1 });
 }

@@ -1,0 +1,110 @@
+"""The token that opens the status page and its endpoints. It is kept in a file, so that it survives restarts."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+
+from aiohttp import web
+
+from covey.errors import KeyFileError
+from covey.logs import get_logger
+from covey.security.key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file
+from covey.system.file_names import file_name
+
+_log = get_logger(__name__)
+_POLL_INTERVAL = 1.0
+"""Seconds between checks of the file."""
+_FORMAT = re.compile(r"[A-Za-z0-9._~+/=-]{16,256}")
+"""What a bearer token may contain (RFC 6750), at a length that cannot be guessed."""
+_DENIED = (
+    "This needs the agent's token. Open the URL that the agent has printed at its start,"
+    " or send the header 'Authorization: Bearer TOKEN'.\n"
+)
+
+
+def default_token_file(mesh: str) -> str:
+    """Return the file in the state folder that holds the token for a mesh."""
+    return state_path("page-tokens", file_name(mesh))
+
+
+class PageToken:
+    """Reads the token from a file, which is created if it is missing. This blocks.
+
+    Attributes:
+        text: the token; empty while its file is unusable, which locks everybody out.
+
+    Raises:
+        KeyFileError: the file is invalid or unsafe, or cannot be created.
+    """
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self._version: object = None
+        self.text = self._load()
+
+    def is_sent_with(self, request: web.Request) -> bool:
+        """Whether a request has the current token, in its query or as a bearer token."""
+        scheme, _, bearer = request.headers.get("Authorization", "").partition(" ")
+        sent = bearer.strip() if scheme.lower() == "bearer" else request.query.get("token", "")
+        return bool(self.text) and sent.isascii() and secrets.compare_digest(sent, self.text)
+
+    def require(self, request: web.Request) -> None:
+        """Raise HTTPUnauthorized unless a request has the current token."""
+        if not self.is_sent_with(request):
+            raise web.HTTPUnauthorized(text=_DENIED, headers={"WWW-Authenticate": 'Bearer realm="covey"'})
+
+    async def follow(self, on_replaced: Callable[[], None]) -> None:
+        """Apply changes of the file, until cancelled."""
+        problem = ""
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL)
+            former = self.text
+            try:
+                self.text = await asyncio.to_thread(self._reload)
+            except KeyFileError as error:
+                # The file may have been changed to lock somebody out, so the former token must not stay valid.
+                self.text = ""
+                if str(error) != problem:
+                    _log.warning("the status page refuses all requests: %s", error)
+                problem = str(error)
+                continue
+            problem = ""
+            if self.text != former:
+                on_replaced()
+
+    def _reload(self) -> str:
+        is_unchanged = self.text and self._file_version() == self._version
+        return self.text if is_unchanged else self._load()
+
+    def _file_version(self) -> object:
+        try:
+            status = os.stat(self.path)
+        except OSError:
+            return None
+        return status.st_ino, status.st_ctime_ns, status.st_mtime_ns, status.st_size
+
+    def _load(self) -> str:
+        if not os.path.exists(self.path):
+            self._create()
+        self._version = self._file_version()
+        text = read_key_file(self.path, secret=True).strip()
+        if not _FORMAT.fullmatch(text):
+            reason = "a token is one word of 16 to 256 letters and digits"
+            raise KeyFileError(self.path, reason, "delete the file to get a new one")
+        return text
+
+    def _create(self) -> None:
+        with suppress(OSError):  # Writing the file reports it.
+            os.makedirs(os.path.dirname(self.path), mode=0o700, exist_ok=True)
+        try:
+            write_key_file(self.path, f"{secrets.token_hex(16)}\n", secret=True, overwrite=False)
+        except KeyFileError as error:
+            if os.path.exists(self.path):
+                return  # Another agent has just created it.
+            advice = f"give --token-file, or set {STATE_VARIABLE} to a writable folder"
+            raise KeyFileError(self.path, f"cannot store the page's token: {error.reason}", advice) from None
