@@ -428,6 +428,8 @@ class Connections:
         """Disconnect the peers that `is_meant` selects and drop their queued messages; return the peer count."""
         selected = [pipe for pipe in self.pipes if pipe.properties is not None and is_meant(pipe.properties)]
         for pipe in selected:
+            if isinstance(pipe.link, StreamLink):
+                pipe.link.reset_on_close()  # The kernel's queue is dropped too.
             self.refuse(pipe, reason)
         return len(selected)
 

@@ -328,6 +328,9 @@ class _PeerTransport(TcpTransport):
             raise
         finally:
             timing.cancel()
+        if self._driver.outage is not None:
+            with closing_on_error(sock):
+                await self._driver.outage.wait_after_dial(uuid)
 
         relay = None
         if hub is not None and hub.uuid != uuid:

@@ -35,9 +35,11 @@ if TYPE_CHECKING:
     from covey.discovery.announce.wire import Notice
     from covey.discovery.relay.answers import Answers
     from covey.discovery.relay.client import RelayClient
+    from covey.security.mechanism import Security
 
     from ..topics.manager import Topics
     from ..zre.core import ZreCore
+    from .outage import OutageHold
     from .owner import Owner
     from .stalls import StallMonitor
 
@@ -58,6 +60,7 @@ class PeerDriver(MembershipHost, ABC):
         core: the ZRE protocol, which wraps the table's actions and timeouts.
         arrivals: the nodes that are announced, but not reached yet.
         hold: hides the peers from the rest of a new node that may lack a revocation.
+        outage: does the same for the connections of a node that returns from an outage; None without an authority.
         publishers: the peers whose topics are read.
         relays: reaches peers through hubs; None until a hub is used.
     """
@@ -86,13 +89,23 @@ class PeerDriver(MembershipHost, ABC):
         self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
         self._answers: Answers | None = None
         self.hold = PeerHold(is_active=config.trust is not None and config.trust.enforces_permissions)
-        self.publishers = Publishers(self.table, self._topics_for_peers)
+        self.outage: OutageHold | None = None
+        self.publishers = Publishers(self.table, self._topics_for_peer)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._is_stopped = False
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
 
-    def _topics_for_peers(self) -> Topics | None:
-        return self.topics if self.is_open and not self.hold.is_active else None
+    @property
+    def hides_peers(self) -> bool:
+        """Whether `is_held` may be true of any peer."""
+        return self.hold.is_active or (self.outage is not None and bool(self.outage.hidden))
+
+    def is_held(self, uuid: UUID) -> bool:
+        """Whether a peer is hidden from the rest of the node."""
+        return self.hold.is_active or (self.outage is not None and uuid in self.outage.hidden)
+
+    def _topics_for_peer(self, uuid: UUID) -> Topics | None:
+        return self.topics if self.is_open and not self.is_held(uuid) else None
 
     @abstractmethod
     def _perform(self, action: Action) -> None:
@@ -114,6 +127,11 @@ class PeerDriver(MembershipHost, ABC):
             self.relays.close()
         if self.membership.forwarding is not None:
             self.membership.forwarding.close()
+
+    def guard(self, security: Security) -> Security:
+        """Return server security whose handshakes wait while this node may lack a revocation."""
+        guarded = self.hold.guard(security)
+        return guarded if self.outage is None else self.outage.guard(guarded)
 
     def may_claim(self, uuid: UUID, public_key: bytes) -> bool:
         """Whether the owner of a key may use a UUID, which belongs to the first key that has claimed it."""

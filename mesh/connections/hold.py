@@ -59,20 +59,7 @@ class PeerHold:
         """Return server security that decides about a client only when the hold has ended."""
         if not self.is_queueing:
             return security
-        from covey.transports.authentication import with_authenticator
-
-        authenticator = security.authenticator
-        assert authenticator is not None
-
-        async def decide_later(request: AuthenticationRequest) -> AuthenticationReply:
-            await self.wait()
-            reply = authenticator(request)
-            return await reply if isinstance(reply, Awaitable) else reply
-
-        def decide(request: AuthenticationRequest) -> AuthenticationReply | Awaitable[AuthenticationReply]:
-            return decide_later(request) if self.is_queueing else authenticator(request)
-
-        return with_authenticator(security, decide)
+        return delay_verdicts(security, lambda _request: self if self.is_queueing else None)
 
     async def wait(self) -> None:
         """Wait until the hold has ended."""
@@ -107,6 +94,27 @@ class PeerHold:
         self.is_queueing = False
         self._events.clear()
         self._ended.set()
+
+
+def delay_verdicts(
+    security: Security, hold_of: Callable[[AuthenticationRequest], PeerHold | None]
+) -> Security:
+    """Return server security that decides about a client only when its hold, if it has one, has ended."""
+    from covey.transports.authentication import with_authenticator
+
+    authenticator = security.authenticator
+    assert authenticator is not None
+
+    async def decide_later(request: AuthenticationRequest, hold: PeerHold) -> AuthenticationReply:
+        await hold.wait()
+        reply = authenticator(request)
+        return await reply if isinstance(reply, Awaitable) else reply
+
+    def decide(request: AuthenticationRequest) -> AuthenticationReply | Awaitable[AuthenticationReply]:
+        hold = hold_of(request)
+        return authenticator(request) if hold is None else decide_later(request, hold)
+
+    return with_authenticator(security, decide)
 
 
 def _size_of(event: AnyEvent) -> int:

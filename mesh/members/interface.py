@@ -71,7 +71,7 @@ class Members:
 
     def peers(self) -> tuple[Peer, ...]:
         """Return all peers, in the order in which they entered."""
-        return () if self._hold.is_active else self.peers_with_held()
+        return self._without_held(self.peers_with_held())
 
     def peers_with_held(self) -> tuple[Peer, ...]:
         """Like `peers`, but include those that are held, to which changes of trust apply too."""
@@ -79,9 +79,10 @@ class Members:
 
     def held_providers(self, service: str) -> list[Peer]:
         """Return the peers that offer a service, but are being held."""
-        if not self._hold.is_active:
+        if not self._connections.hides_peers:
             return []
-        return [peer for peer in self.peers_with_held() if service in peer.services]
+        held = (peer for peer in self.peers_with_held() if self._connections.is_held(peer.uuid))
+        return [peer for peer in held if service in peer.services]
 
     def has_exited(self, uuid: UUID) -> bool:
         """Return whether a node that has entered is gone. Unlike `in`, this is right for a held peer too."""
@@ -89,9 +90,14 @@ class Members:
 
     def connected_peers(self) -> Sequence[Peer]:
         """Return the peers to which this node has a connection."""
-        if self._hold.is_active or not self._connections.is_open:
+        if not self._connections.is_open:
             return ()
-        return self._connections.core.peers()
+        return self._without_held(self._connections.core.peers())
+
+    def _without_held(self, peers: Sequence[Peer]) -> tuple[Peer, ...]:
+        if not self._connections.hides_peers:
+            return tuple(peers)
+        return tuple(peer for peer in peers if not self._connections.is_held(peer.uuid))
 
     def known(self) -> Collection[UUID]:
         """Return the peers, and the nodes that are about to become peers."""
@@ -99,7 +105,7 @@ class Members:
 
     def peer(self, uuid: UUID) -> Peer | None:
         """Return the peer with a UUID, if there is one."""
-        return None if self._hold.is_active else self._table.peer(uuid)
+        return None if self._connections.is_held(uuid) else self._table.peer(uuid)
 
     def key_at(self, endpoint: str) -> bytes | None:
         """Return the public key of the peer at an endpoint, if there is one."""
@@ -305,4 +311,4 @@ class Members:
 
     def guard(self, security: Security) -> Security:
         """Return server security whose handshakes wait while peers are held."""
-        return self._hold.guard(security)
+        return self._connections.guard(security)

@@ -548,6 +548,10 @@ class Topics:
         self.publication.handle_exited(uuid, has_died=False)
         self._subscribing.peer_exited(uuid, at_once=True, has_died=has_expired, last_seen=time.time())
 
+    def interrupt_peer(self, uuid: UUID) -> None:
+        """Break the connection to a publisher. The next one resumes where it has ended."""
+        self._subscribing.interrupt_peer(uuid)
+
     def reconnect_peer(self, uuid: UUID) -> None:
         """Replace the connection to a publisher, because there is a better route to it."""
         self._subscribing.reconnect_peer(uuid)

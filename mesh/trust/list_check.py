@@ -29,6 +29,11 @@ async def check_list(discovery: Completeness, hears_newer_list: Callable[[], boo
         return discovery.missing_members.ask_and_check_dispensable(spares_evasive=True)
 
     await discovery.search(until=only_evasive_are_missing)
+    await wait_for_list(hears_newer_list)
+
+
+async def wait_for_list(hears_newer_list: Callable[[], bool]) -> None:
+    """Wait a limited time for a newer list, if there are signs of one."""
     clock = asyncio.get_running_loop().time
     deadline = clock() + _LIST_TIMEOUT
     while hears_newer_list() and clock() < deadline:  # noqa: ASYNC110 - no event reports the end of a rumour

@@ -468,6 +468,11 @@ class SubscriptionManager(Registry):
             if self.host.local_address(endpoint) != self._origins[uuid]:
                 self._reconnect(uuid)
 
+    def interrupt_peer(self, uuid: UUID) -> None:
+        """Break the connection to a peer, which then reconnects by itself."""
+        if (connection := self._connections.get(uuid)) is not None:
+            connection.refuse_peers(lambda _peer: True, "an outage")
+
     def reconnect_peer(self, uuid: UUID) -> None:
         """Reconnect to a peer, because there is a better route to it."""
         if uuid in self._connections:

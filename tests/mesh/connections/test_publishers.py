@@ -40,7 +40,7 @@ def two_peers() -> PeerTable:
 
 def test_a_silent_peer_is_connected_when_it_begins_to_publish() -> None:
     reader: Any = Reader()
-    publishers = Publishers(two_peers(), lambda: reader)
+    publishers = Publishers(two_peers(), lambda _: reader)
     publishers.start()
     assert reader.connected == {TALKING}
     publishers.mark_publishing(SILENT)
@@ -49,7 +49,7 @@ def test_a_silent_peer_is_connected_when_it_begins_to_publish() -> None:
 
 def test_a_node_that_watches_the_mesh_connects_to_all() -> None:
     reader: Any = Reader()
-    publishers = Publishers(two_peers(), lambda: reader)
+    publishers = Publishers(two_peers(), lambda _: reader)
     publishers.start()
     publishers.watch_all(enabled=True)
     assert reader.connected == {TALKING, SILENT}
