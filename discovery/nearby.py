@@ -59,13 +59,14 @@ class NearbyNode(Value):
 
 
 def foreign_nodes(
-    nodes: Iterable[NearbyNode], mesh: str, *, is_open: bool, has_keys: bool = False
+    nodes: Iterable[NearbyNode], mesh: str, *, is_open: bool, has_keys: bool = False, pairing: str = ""
 ) -> list[tuple[str, str]]:
     """Return messages about nearby nodes of other meshes, each with advice on how to reach them.
 
     Args:
         is_open: whether our mesh has neither a secret nor keys.
         has_keys: whether each member of our mesh has its own key, which may have been revoked.
+        pairing: how to share our secret, unless the program has chosen it itself.
     """
     foreign = [
         node for node in nodes if node.kind in ("open", "sealed") and not node.is_ours(mesh, is_open=is_open)
@@ -85,7 +86,7 @@ def foreign_nodes(
     elif sealed:
         verb = _verb(sealed, "uses", "use")
         text = f"{format_count(sealed)} nearby {verb} another secret, other keys or another mesh name"
-        remedy = "compare the secret files or keys, and the mesh names"
+        remedy = pairing or "compare the secret files or keys, and the mesh names"
         found.append((text + format_addresses(sealed), remedy))
     if unprotected and is_open:
         names = sorted({repr(node.mesh) for node in unprotected})
@@ -96,7 +97,7 @@ def foreign_nodes(
         found.append((text + format_addresses(unprotected), "give all nodes the same mesh name"))
     elif unprotected:
         text = f"{format_count(unprotected)} nearby {_verb(unprotected, 'has', 'have')} neither a secret nor keys"
-        remedy = "add their machines with `covey invite`, or give them the secret file or keys of this mesh"
+        remedy = "add their machines with `covey invite`, or join them without encryption: COVEY_TRUST=open"
         found.append((text + format_addresses(unprotected), remedy))
     return found
 

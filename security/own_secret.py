@@ -75,7 +75,9 @@ def load_own_secret(mesh: str, *, may_create: bool = True) -> Secret:
     path = own_secret_path(mesh)
     if not os.path.lexists(path):
         if not may_create:
-            return Secret.generate()
+            secret = Secret.generate()
+            secret.path = path
+            return secret
         _create(path, mesh)
     return Secret.load(path)
 

@@ -21,6 +21,7 @@ from covey.mqtt.sessions.access import OLD_PASSWORD_GRACE, CertifiedGuests, Open
 from covey.security.key_file import STATE_VARIABLE, state_path
 from covey.security.member_files import member_folder, user_store
 from covey.system.file_names import file_name
+from covey.tools.options import mesh_argument
 
 from .advice import printable
 from .listening import listening, opening
@@ -212,6 +213,11 @@ async def mqtt_ports(
                 if not tls.is_optional:
                     raise
                 _log.warning(_WITHOUT_TLS, error)
+        if options.trust.is_own:
+            where += (
+                f"; each needs a password (covey mqtt password NAME{mesh_argument(options.mesh)}), "
+                "unless you open the mesh to everybody with --trust open"
+            )
         yield f"MQTT clients can connect {where}"
 
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from covey.discovery.sighting import Place
 
     from ..trust_mode import Trust
+    from .unpaired import Unpaired
 
 _log = get_logger("covey.mesh.diagnosis")  # Programs configure it by this name.
 REFUSED = "refuses connections; its program has ended, or a firewall blocks its port"
@@ -53,6 +54,7 @@ class Diagnosis:
         refused_by: returns the endpoints of nodes that refused this node's key.
         unreached: returns, by endpoint, why each announced node is unreachable.
         log_after: seconds until the first diagnosis attempt.
+        unpaired: gives the advice to pair, if the mesh has a secret.
     """
 
     def __init__(
@@ -65,7 +67,9 @@ class Diagnosis:
         unreached: Callable[[], Mapping[str, str]] = dict,
         *,
         log_after: float = 3.0,
+        unpaired: Unpaired | None = None,
     ) -> None:
+        self.unpaired = unpaired
         self._log_after = log_after
         self._mesh = mesh
         self._interfaces = interfaces
@@ -104,6 +108,8 @@ class Diagnosis:
 
     def overheard(self, datagram: Datagram, source: Place) -> None:
         """Handle a datagram that reached the discovery port."""
+        if self.unpaired is not None:
+            self.unpaired.overheard(datagram)
         if self._foreign_datagrams is not None and not self._has_peers():
             self._foreign_datagrams.append((asyncio.get_running_loop().time(), datagram, source))
 
@@ -117,11 +123,15 @@ class Diagnosis:
             self._filtered_links,
             self._refusals,
             self._failed_connections,
+            self._missing_pairing,
         )
         for cause in causes:
             if explanation := cause():
                 return explanation
         return self._foreign_meshes()
+
+    def _missing_pairing(self) -> str:
+        return "" if self.unpaired is None else self.unpaired.advice()
 
     def _failed_connections(self) -> str:
         first_few = [*self._unreached().items()][:_MAX_NAMED]
@@ -135,7 +145,10 @@ class Diagnosis:
         with contained("the search for missing nodes"):
             self._report_full_tables()
             self._report_unreached()
-            if reason := self.explain():
+            reason = self.explain()
+            is_private = self.unpaired is not None and self.unpaired.is_private
+            is_logged_elsewhere = is_private and reason == self._missing_pairing()
+            if reason and not is_logged_elsewhere:
                 self._log_once(reason, f"no other node found: {reason}")
             if problem := self._filtered_links():  # It matters even if there are peers on other links.
                 self._log_once(problem, problem)

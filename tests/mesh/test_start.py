@@ -19,9 +19,9 @@ from covey.mesh import preload
 preload._START_DELAY = 600  # On a busy machine, discovery takes longer than the usual delay.
 
 async def main():
-    secret = covey.Secret.generate() if sys.argv[2] == "secret" else None
-    async with covey.Node("a", mesh="lab", interface=sys.argv[1], secret=secret) as a:
-        async with covey.Node("b", mesh="lab", interface=sys.argv[1], secret=secret) as b:
+    trust = covey.Secret.generate() if sys.argv[2] == "secret" else "open"
+    async with covey.Node("a", mesh="lab", interface=sys.argv[1], trust=trust) as a:
+        async with covey.Node("b", mesh="lab", interface=sys.argv[1], trust=trust) as b:
             await asyncio.gather(a.wait_for_peers(1, timeout=60), b.wait_for_peers(1, timeout=60))
             print(*sorted(sys.modules), sep="\\n")
 

@@ -22,11 +22,11 @@ COVEY = [sys.executable, "-m", "covey"]
 @pytest.mark.lan
 async def test_devices_find_a_broker_and_members_see_its_port(lan: LanFactory) -> None:
     kitchen, cellar = lan(["kitchen", "cellar"]).hosts
-    await kitchen.start([*COVEY, "mqtt", "--name", "broker", "--port", "1885"])
+    await kitchen.start([*COVEY, "mqtt", "--name", "broker", "--port", "1885", "--trust", "open"])
     browser = await cellar.start([*COVEY, "browse", "_mqtt._tcp", "--follow"])
     found = await browser.read_until("broker")
     assert "\t1885\t" in found
-    listed = await cellar.run([*COVEY, "peers", "--wait", "5"])
+    listed = await cellar.run([*COVEY, "peers", "--wait", "5", "--trust", "open"])
     assert "mqtt:1885" in listed.output
 
 
@@ -36,7 +36,7 @@ async def test_a_broker_keeps_its_host_name_when_it_restarts(lan: LanFactory) ->
     browser = await cellar.start([*COVEY, "browse", "_mqtt._tcp", "--follow", "--json"])
     hosts = []
     for _ in range(2):
-        broker = await kitchen.start([*COVEY, "mqtt"])
+        broker = await kitchen.start([*COVEY, "mqtt", "--trust", "open"])
         hosts.append((await browser.read_json(event="found"))["host"])
         broker.terminate()
         await browser.read_json(event="lost")
@@ -48,7 +48,7 @@ async def test_a_broker_keeps_its_host_name_when_it_restarts(lan: LanFactory) ->
 async def test_a_chosen_name_is_announced_even_if_it_ends_in_the_process_id(lan: LanFactory) -> None:
     kitchen, cellar = lan(["kitchen", "cellar"]).hosts
     browser = await cellar.start([*COVEY, "browse", "_mqtt._tcp", "--follow", "--json"])
-    await kitchen.start(["sh", "-c", 'exec "$@" --name broker-$$', "sh", *COVEY, "mqtt"])
+    await kitchen.start(["sh", "-c", 'exec "$@" --name broker-$$ --trust open', "sh", *COVEY, "mqtt"])
     assert (await browser.read_json(event="found"))["name"].startswith("broker-")
 
 
@@ -99,7 +99,7 @@ async def test_other_machines_send_passwords_in_clear_text_only_with_plain(lan, 
     [
         (mqtt, "--in a/#", "--in needs --broker"),
         (mqtt, "--ca-file ca.pem", "--ca-file needs --broker"),
-        (mqtt, "--former-passwords 1d", "needs a mesh with a secret"),
+        (mqtt, "--trust open --former-passwords 1d", "needs a mesh with a secret"),
         (mqtt, "--broker 192.0.2.1 --ca-file ca.pem", "begins with mqtts://"),
         (
             mqtt,
@@ -128,7 +128,7 @@ def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, mes
     [
         (mqtt, "--certificate-key key.pem", "without --certificate"),
         (mqtt, "--secret-file secret --announce", "without --plain"),
-        (mqtt, "--plain", "an open mesh has no passwords"),
+        (mqtt, "--trust open --plain", "an open mesh has no passwords"),
         (mqtt, "--no-store --commit-interval 5m", "no effect with --no-store"),
         (mqtt, "--broker 127.0.0.1 --store kept.db", "--store is a broker option"),
         (mqtt, "--broker 127.0.0.1 --certificate own.pem", "--certificate has no effect"),

@@ -16,7 +16,7 @@ from covey.tools.advice import printable
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
 from covey.tools.durations import TimeRange
 from covey.tools.input import messages_from
-from covey.tools.nodes import find_peer, incomplete_text, no_peers_text, open_node
+from covey.tools.nodes import failure_text, find_peer, incomplete_text, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -98,7 +98,7 @@ def command(
             try:
                 await target.find()
             except NoRoute as error:
-                report_failure(service, error, no_peers_text(node) or original_text(error), as_json=as_json)
+                report_failure(service, error, failure_text(node, original_text(error)), as_json=as_json)
                 return 1
             async for message in messages_from(data, sys.stdin):
                 if calls_all:
@@ -196,7 +196,9 @@ async def call_once(
                 else:
                     report_answer(service, first, as_json=as_json)
     except (CallFailed, InvalidValue, NoRoute) as error:
-        report_failure(service, error, no_peers_text(node) or original_text(error), as_json=as_json)
+        reason = original_text(error)
+        why = failure_text(node, reason) if isinstance(error, NoRoute) else no_peers_text(node) or reason
+        report_failure(service, error, why, as_json=as_json)
         return False
     return True
 

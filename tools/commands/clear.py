@@ -11,7 +11,7 @@ import click
 from covey import timers
 from covey.errors import NotStored, PermissionDenied
 from covey.tools.advice import printable
-from covey.tools.nodes import no_peers_text, open_node, require_publish_permission
+from covey.tools.nodes import failure_text, open_node, require_publish_permission
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -47,7 +47,7 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
                 names = await node.clear(topic, timeout=storing_timeout(wait))
             except NotStored as error:
                 names = error.stored_by
-                problem = no_peers_text(node) or str(error)
+                problem = failure_text(node, str(error))
             program = await _program_that_keeps(node, topic) if node.peers() else None
         if as_json:
             write_json({"topic": topic, "confirmed_by": names})

@@ -16,9 +16,11 @@ from covey.escaping import printable
 from covey.tools.durations import Duration
 from covey.tools.message_reports import age_text, message_fields, message_line
 from covey.tools.nodes import (
+    failure_text,
     incomplete_text,
     no_peers_text,
     open_node,
+    unpaired_text,
     wait_for_slow_link,
     wait_until_found,
 )
@@ -88,7 +90,11 @@ def command(
             timeout = _timeout(node, wait, unused) if start is None else None
             async with in_tasks(read(pattern, start, timeout) for pattern in patterns) as queries:
                 results = await asyncio.gather(*queries)
+            if not any(results):
+                await unpaired_text(node)  # The other machines need a moment to be heard.
             why = no_peers_text(node)
+            wanted = "a value" if max_age is None else f"a value of the last {max_age:g} s"
+            why_empty = failure_text(node, f"no node keeps {wanted} for a matching topic")
             incomplete = incomplete_text(node)
         messages = _merge(patterns, results, exact=exact, by_time=since is not None)
         for message in messages:
@@ -103,8 +109,7 @@ def command(
             write_notice(f"values may be missing: {reasons}; try again, or allow a longer --wait")
             return 1
         if not messages:
-            wanted = "a value" if max_age is None else f"a value of the last {max_age:g} s"
-            write_notice(why or f"no node keeps {wanted} for a matching topic")
+            write_notice(why_empty)
         if incomplete and not why:
             write_notice(incomplete)
         return 0 if messages and not gaps else 1

@@ -342,13 +342,17 @@ class _Subcommand(MeshCommand):
 @mesh_options
 def password(client: str, options: MeshOptions) -> None:
     """Print the password of the client named CLIENT, which every member of the mesh accepts."""
+    from covey.mesh.environment import load_credentials
     from covey.mqtt.sessions.access import password_of
+    from covey.security.own_secret import make_membership
     from covey.security.secret import Secret
 
     if options.trust.chosen_mode() == "open":
         raise click.UsageError("an open mesh has no passwords: every client can connect")
-    secret = options.trust.choice(options.mesh)
+    secret = load_credentials(options.trust, options.mesh)
     if not isinstance(secret, Secret):
         raise click.UsageError("only the authority can admit clients: covey authority admit --mqtt NAME")
+    # Devices now depend on this secret, so `covey join` must not replace it unasked.
+    make_membership(options.mesh, secret)
     secret.advance_rotation(time.time())
     click.echo(password_of(secret.in_use[0], options.mesh, client))

@@ -13,6 +13,7 @@ from covey.tools.nodes import (
     incomplete_text,
     no_peers_text,
     open_node,
+    unpaired_text,
     unreached_lines,
     wait_for_announced,
     wait_for_slow_link,
@@ -53,12 +54,15 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
         nonlocal alone, exclusion
         async with node:
             await _wait_for_discovery(node, wait)
+            unpaired = await unpaired_text(node)
             found.extend(node.peers())
             alone = no_peers_text(node)
             if found:
                 unreached.extend(unreached_lines(node))
                 if not unreached and (incomplete := incomplete_text(node)):
                     unreached.append(incomplete)
+                if unpaired:
+                    unreached.append(unpaired)
             exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, found)
         return 0
 

@@ -13,7 +13,7 @@ from covey.errors import CoveyError, InvalidValue
 from covey.mesh.environment import PLAYBACK_MESH
 from covey.tools.advice import count_text, printable
 from covey.tools.durations import TimeRange
-from covey.tools.nodes import mesh_title, no_peers_text, open_node
+from covey.tools.nodes import failure_text, mesh_title, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_line, write_notice
 from covey.tools.patterns import pattern_options
@@ -120,7 +120,7 @@ def _no_listener_text(node: Node) -> str:
     if node.mesh == PLAYBACK_MESH and not node.peers():
         # The user's own nodes are in another mesh, and nothing is wrong with their secret.
         return f"nobody listens; start `covey sub --mesh {PLAYBACK_MESH}`, or play into your mesh with --mesh NAME"
-    return no_peers_text(node) or "no node has subscribed to these topics"
+    return failure_text(node, "no node has subscribed to these topics")
 
 
 def _open(options: MeshOptions) -> Node:

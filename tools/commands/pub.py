@@ -17,8 +17,8 @@ from covey.errors import NotStored
 from covey.tools.advice import count_text, printable
 from covey.tools.input import messages_from
 from covey.tools.nodes import (
+    failure_text,
     incomplete_text,
-    no_peers_text,
     open_node,
     require_publish_permission,
     wait_until_found,
@@ -274,4 +274,4 @@ def no_receivers_text(node: Node, topic: str) -> str:
     """Return why no node received a message."""
     count = len(node.peers())
     which = "the other node has not" if count == 1 else f"none of the {count} other nodes has"
-    return no_peers_text(node) or f"{which} subscribed to {printable(topic)}"
+    return failure_text(node, f"{which} subscribed to {printable(topic)}")

@@ -29,11 +29,11 @@ def diagnose_lan(facts: LanFacts, own: Collection[str] = ()) -> list[Finding]:
 
 
 def diagnose_neighbours(
-    facts: LanFacts, host: HostFacts, mesh: str, *, is_open: bool, has_keys: bool = False
+    facts: LanFacts, host: HostFacts, mesh: str, *, is_open: bool, has_keys: bool = False, pairing: str = ""
 ) -> list[Finding]:
     """Return the findings about other nodes."""
     return [
-        *_nodes(facts, mesh, is_open=is_open, has_keys=has_keys),
+        *_nodes(facts, mesh, is_open=is_open, has_keys=has_keys, pairing=pairing),
         *_missing_mode(facts),
         *_netmask(facts, host),
         *_asymmetric_routes(facts, host),
@@ -84,7 +84,7 @@ def _querier(facts: LanFacts) -> Finding:
     return note("igmp", text, "`covey doctor --wait 130` listens long enough")
 
 
-def _nodes(facts: LanFacts, mesh: str, *, is_open: bool, has_keys: bool) -> Iterator[Finding]:
+def _nodes(facts: LanFacts, mesh: str, *, is_open: bool, has_keys: bool, pairing: str) -> Iterator[Finding]:
     nodes = facts.nodes
     ours = [node for node in nodes if node.kind == "ours" or (is_open and node.mesh == mesh)]
     unnamed = [node for node in nodes if is_open and node.kind == "open" and not node.mesh]
@@ -98,7 +98,7 @@ def _nodes(facts: LanFacts, mesh: str, *, is_open: bool, has_keys: bool) -> Iter
     for kind in ("open", "sealed"):
         verdict = Verdict.NOTE if kind == "open" and not is_open else Verdict.WARNING
         same = (node for node in nodes if node.kind == kind)
-        for text, remedy in foreign_nodes(same, mesh, is_open=is_open, has_keys=has_keys):
+        for text, remedy in foreign_nodes(same, mesh, is_open=is_open, has_keys=has_keys, pairing=pairing):
             yield Finding("neighbours", verdict, text, f"if they should be in this mesh, {remedy}")
     if not nodes and facts.arp_replies and not any(facts.arp_replies.values()):
         text = "no node was heard, and none of the known hosts on this LAN answers ARP: "

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.link_local import has_several_links, is_automatic
+from covey.mesh.connections.unpaired import pairing_remedy
 from covey.mesh.environment import load_credentials
 from covey.tools.options import MeshOptions
 from covey.values import Value
@@ -39,6 +40,8 @@ class OwnMesh(Value):
     """Whether its members have long-term keys, which can be revoked or unpinned."""
     membership: Sequence[Finding] = ()
     """The findings about this machine's certificate."""
+    pairing: str = ""
+    """How another machine gets the secret; empty if there is none, or it was given as a file."""
 
 
 def own_mesh(options: MeshOptions) -> OwnMesh:
@@ -61,8 +64,9 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
     key = choice.derive("doctor", mesh) if isinstance(choice, Secret) and not options.trust.is_own else None
     if trust is None:
         return OwnMesh(mesh)
+    pairing = pairing_remedy(choice, mesh) if isinstance(choice, Secret) else ""
     return OwnMesh(
-        mesh, trust.beacons(), key, trust.has_long_term_keys, diagnose_membership(trust, time.time())
+        mesh, trust.beacons(), key, trust.has_long_term_keys, diagnose_membership(trust, time.time()), pairing
     )
 
 
@@ -83,7 +87,9 @@ async def examine_network(
         findings = diagnose_host(host)
         findings += diagnose_lan(facts, {row.interface.address for row in host.candidates})
         is_open = ours.codec is None
-        findings += diagnose_neighbours(facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys)
+        findings += diagnose_neighbours(
+            facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys, pairing=ours.pairing
+        )
         findings += diagnose_unwanted(unwanted, suggests_test=peer is None and bool(facts.nodes))
         if peer is not None:
             path = await examine_path(

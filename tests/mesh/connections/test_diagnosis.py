@@ -38,9 +38,13 @@ async def diagnosis_of(first: Node, *others: Node) -> str:
     [
         ({"secret": OURS}, {"secret": THEIRS}, "uses another secret"),
         ({"secret": OURS, "mesh": "a"}, {"secret": OURS, "mesh": "b"}, "another mesh name"),
-        ({"secret": OURS}, {}, "has neither a secret nor keys"),
-        ({}, {"secret": THEIRS}, "has a secret or keys, and this node has none"),
-        ({"mesh": "a"}, {"mesh": "kitchen"}, "is in another mesh: 'kitchen'"),
+        ({"secret": OURS}, {"trust": "open"}, "has neither a secret nor keys"),
+        ({"trust": "open"}, {"secret": THEIRS}, "has a secret or keys, and this node has none"),
+        (
+            {"mesh": "a", "trust": "open"},
+            {"mesh": "kitchen", "trust": "open"},
+            "is in another mesh: 'kitchen'",
+        ),
     ],
     ids=["secret", "sealed mesh", "open neighbour", "no secret", "mesh"],
 )

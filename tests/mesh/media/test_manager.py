@@ -134,7 +134,7 @@ async def test_contacting_one_member_introduces_the_others(secret: Secret | None
 
 
 async def test_a_mailbox_is_connected_by_its_uuid() -> None:
-    async with node(name="a", discover=()) as a, node(name="b", discover=()) as b:
+    async with node(trust="open", discover=()) as a, node(trust="open", discover=()) as b:
         await b.connect(a.endpoint, uuid=a.uuid)
         await asyncio.gather(a.wait_for_peers(1, timeout=60), b.wait_for_peers(1, timeout=60))
         assert b.peers()[0].via in ("manual", "hello")

@@ -1,0 +1,202 @@
+"""Notices nodes nearby that lack this node's secret, and says how to pair with them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Literal
+
+from covey.bounded import BoundedTable
+from covey.discovery.announce.wire import MAGIC as OPEN_MAGIC
+from covey.discovery.announce.wire import PREFIX
+from covey.logs import get_logger
+from covey.security.member_files import membership_advice, memberships
+from covey.security.mesh_seals import AnnouncementSealer
+from covey.security.own_secret import is_own_secret
+from covey.system.interfaces import is_local_address
+from covey.system.shell import shell_command
+from covey.unexpected import contained
+
+from ..config import DEFAULT_MESH, Discover
+
+if TYPE_CHECKING:
+    from covey.discovery.beacon.udp import Datagram
+    from covey.security.secret import Secret
+
+_log = get_logger("covey.mesh.diagnosis")  # Programs configure it by this name.
+_Kind = Literal["ours", "machine", "account", "open"]
+"""A node of this mesh, a protected one on another machine or on this one, or a node of an open mesh."""
+_MAX_SENDERS = 256
+_MAX_LISTED = 5
+_RECENT = 3.0
+"""Seconds after its last announcement for which a node counts as nearby."""
+_GRACE = 1.0
+"""Seconds between hearing a stranger and logging it, in which a member on another machine may still connect."""
+_HEARING_TIME = 0.7
+"""Seconds in which each mesh on a link is heard, because one of its nodes announces itself three times a second."""
+_OPEN_REMEDY = "upgrade and pair them, or let everybody in with COVEY_TRUST=open"
+
+
+def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
+    """Return how to share a secret with a protected node; empty if the program has chosen its secret itself.
+
+    Args:
+        is_local: whether that node runs on this machine.
+    """
+    is_own = is_own_secret(secret)
+    if not is_own and not secret.is_membership:
+        return ""
+    others = memberships().keys() - {mesh, DEFAULT_MESH} if is_own else ()
+    if others and mesh == DEFAULT_MESH:
+        return membership_advice(mesh)  # --mesh was probably forgotten.
+    invite = _invite_command(mesh)
+    if is_local:
+        remedy = f"to pair accounts or services, run `{invite}`, and then `sudo covey join --system CODE`"
+    elif is_own:
+        remedy = f"to pair, run `{invite}` there, and the command that it prints here"
+    else:
+        remedy = f"to add a machine, run `{invite}` here, and the command that it prints there"
+    return f"{membership_advice(mesh)}; otherwise, {remedy}" if others else remedy
+
+
+def _invite_command(mesh: str, *options: str) -> str:
+    selection = () if mesh == DEFAULT_MESH else ("--mesh", mesh)
+    return shell_command("covey", "invite", *selection, *options)
+
+
+class Unpaired:
+    """Tracks who announces itself nearby, for as long as a node with a secret has no peer on another machine.
+
+    Only a node with its account's own secret logs advice, so that members are not told about other people's meshes.
+
+    Args:
+        peer_endpoints: returns the endpoints of the current peers.
+    """
+
+    def __init__(
+        self, mesh: str, secret: Secret, discover: Discover, peer_endpoints: Callable[[], Iterable[str]]
+    ) -> None:
+        self._mesh = mesh
+        self._secret = secret
+        self._discover = discover
+        self._peer_endpoints = peer_endpoints
+        self._sealer = AnnouncementSealer(secret, mesh)
+        self._loop = asyncio.get_running_loop()
+        self._senders: BoundedTable[tuple[str, int], tuple[_Kind, float]] = BoundedTable(_MAX_SENDERS)
+        """The kind of each node and when it was last heard, by the address and port from which it sends."""
+        self._reported: set[_Kind] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_stopped = False
+        self._started_at = self._loop.time()
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the node has its account's own secret. That ends when the account joins a mesh."""
+        return is_own_secret(self._secret)
+
+    def start(self) -> None:
+        """Log at once if seeds, hubs or etcd are in vain, because nodes with other secrets are invisible there."""
+        self._started_at = self._loop.time()
+        if advice := self._server_advice():
+            _log.warning("%s", advice)
+
+    def stop(self) -> None:
+        """Log advice that is still due, because a program that only publishes one value ends before the timer."""
+        self._is_stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._report()
+
+    def overheard(self, datagram: Datagram) -> None:
+        """Handle a datagram that reached the discovery port."""
+        if self._is_stopped or not datagram.data.startswith(PREFIX):
+            return
+        sender = datagram.source, datagram.port
+        if known := self._senders.get(sender):
+            self._senders[sender] = known[0], self._loop.time()
+            return
+        if self.has_remote_peer():
+            return
+        kind = self._kind_of(datagram)
+        self._senders[sender] = kind, self._loop.time()
+        is_news = kind != "ours" and kind not in self._reported
+        if is_news and self.is_private and self._timer is None:
+            self._timer = self._loop.call_later(_GRACE, self._report)
+
+    def has_remote_peer(self) -> bool:
+        """Whether a peer runs on another machine."""
+        hosts = (endpoint.partition("://")[2].rpartition(":")[0] for endpoint in self._peer_endpoints())
+        return not all(is_local_address(host.strip("[]")) for host in hosts)
+
+    def advice(self) -> str:
+        """Return a line that names the unpaired nodes and the remedy; empty if there are none, or a remote peer."""
+        if self.has_remote_peer():
+            return ""
+        return self._server_advice() or self._describe(self._nearby())
+
+    async def listen(self) -> str:
+        """Return `advice` once the nodes nearby have had time to announce themselves."""
+        if (self.is_private or self._secret.is_membership) and not self.has_remote_peer():
+            await asyncio.sleep(self._started_at + _HEARING_TIME - self._loop.time())
+        return self.advice()
+
+    def _kind_of(self, datagram: Datagram) -> _Kind:
+        if datagram.data.startswith(OPEN_MAGIC):
+            return "open"
+        if self._sealer.open(datagram.data) is not None:
+            return "ours"
+        return "account" if is_local_address(datagram.source) else "machine"
+
+    def _nearby(self) -> dict[_Kind, set[str]]:
+        """Return the addresses of the nodes of other meshes, by their kind."""
+        since = self._loop.time() - _RECENT
+        nearby: dict[_Kind, set[str]] = {}
+        for (address, _), (kind, heard_at) in self._senders.items():
+            if kind != "ours" and heard_at > since:
+                nearby.setdefault(kind, set()).add(address)
+        return nearby
+
+    def _report(self) -> None:
+        self._timer = None
+        with contained("the search for unpaired nodes"):
+            if not self.is_private or self.has_remote_peer() or self._discover.uses_servers:
+                return
+            # While the node leaves, it has no peers any more.
+            members = (address for (address, _), (kind, _) in self._senders.items() if kind == "ours")
+            if not all(map(is_local_address, members)):
+                return
+            news = {kind: found for kind, found in self._nearby().items() if kind not in self._reported}
+            self._reported.update(news)
+            if news:
+                _log.warning("%s", self._describe(news))
+
+    def _describe(self, nearby: dict[_Kind, set[str]]) -> str:
+        parts = []
+        if "machine" in nearby and (remedy := pairing_remedy(self._secret, self._mesh)):
+            parts.append(f"nodes at {_listed(nearby['machine'])} use another secret or mesh name; {remedy}")
+        elif "account" in nearby and (remedy := pairing_remedy(self._secret, self._mesh, is_local=True)):
+            parts.append(f"nodes on this machine use another secret or mesh name; {remedy}")
+        if "open" in nearby and self.is_private:
+            parts.append(f"nodes at {_listed(nearby['open'])} are in an open mesh; {_OPEN_REMEDY}")
+        return "; ".join(parts)
+
+    def _server_advice(self) -> str:
+        discover = self._discover
+        if not self.is_private or not discover.uses_servers:
+            return ""
+        if servers := (*discover.seeds, *discover.gossip_connect):
+            invite = _invite_command(self._mesh, "--seed", servers[0].removeprefix("tcp://"))
+            remedy = f"run `{invite}` on the seed's machine, and the command that it prints on the other"
+        else:
+            options = ("--seed", "THIS_HOST") if discover.gossip_bind else ()
+            remedy = (
+                f"run `{_invite_command(self._mesh, *options)}` here, and the command that it prints there"
+            )
+        advice = f"to pair machines, {remedy}, or give all the same COVEY_SECRET_FILE"
+        if memberships().keys() - {DEFAULT_MESH}:
+            advice = f"{membership_advice(self._mesh)}; otherwise, {advice}"
+        return f"only this account's programs can join the mesh {self._mesh!r}; {advice}"
+
+
+def _listed(addresses: set[str]) -> str:
+    return ", ".join(sorted(addresses)[:_MAX_LISTED]) + (", ..." if len(addresses) > _MAX_LISTED else "")
