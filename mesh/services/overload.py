@@ -7,7 +7,6 @@ all its time on calls that are then cancelled.
 from __future__ import annotations
 
 from collections import deque
-from math import inf
 
 _RECENT_CALLS = 16
 """The calls whose durations predict the next one, besides one for each slot. With more, a handler that has become
@@ -17,7 +16,7 @@ _MAX_SLOTS = 500
 _LATE_SHARE = 0.25
 """A call that has waited for this share of its timeout starts *late*: the wait may be why it times out."""
 _SIMILAR_LENGTH = 2.0
-"""Calls of up to this many times the shortest duration count as similar. Requiring the time for longer ones would
+"""Calls of up to this many times the median duration count as similar. Requiring the time for longer ones would
 skip short calls that could have finished."""
 _MARGIN = 1.25
 """Allows for the way back of an answer. A provider does not see whether that has arrived in time."""
@@ -73,10 +72,13 @@ class OverloadGuard:
         """Whether a late call should leave its slot to others."""
         if len(self._recent) <= self._slots:
             return False  # The first calls may all have waited for the handler to load something.
-        shortest = min((duration for duration, is_answered in self._recent if is_answered), default=inf)
+        answers = sorted(duration for duration, is_answered in self._recent if is_answered)
         if self.skips < _LASTING_SKIPS:
-            return time_left < min(timeout / 2, shortest)
+            return time_left < min([timeout / 2, *answers[:1]])
         longest = max(duration for duration, _ in self._recent)
-        if shortest == inf:
+        if not answers:
             return time_left < _SIMILAR_LENGTH * longest  # No recent call has had enough time.
-        return time_left < min(_MARGIN * longest, _SIMILAR_LENGTH * shortest)
+        median = answers[
+            len(answers) // 2
+        ]  # A few quick answers, such as cache hits, say nothing about the others.
+        return time_left < min(_MARGIN * longest, _SIMILAR_LENGTH * median)

@@ -80,6 +80,22 @@ async def test_an_overloaded_service_answers_at_nearly_its_capacity(
     assert "in a row" not in caplog.text
 
 
+@pytest.mark.parametrize(("quick", "load"), [(0.03, 2), (0.1, 1.2), (0.1, 2), (0.3, 2)])
+@simulated
+async def test_quick_answers_do_not_end_the_protection_against_overload(world, quick, load):
+    caller = await start(world, [wait], limit=4)
+    rate = load * 4 / (quick * 0.002 + (1 - quick) * 0.2)
+    rng = random.Random(1)
+    lengths = [0.002 if rng.random() < quick else 0.2 for _ in range(round(30 * rate))]
+    calls = []
+    for seconds in lengths:
+        calls.append(ask(caller, seconds, 2))
+        await asyncio.sleep(rng.expovariate(rate))
+    results = [*zip(lengths, await asyncio.gather(*calls), strict=True)][len(calls) // 2 :]
+    useful_seconds = sum(seconds for seconds, error in results if error is None)
+    assert useful_seconds > 0.85 * 4 * 15
+
+
 @simulated
 async def test_only_the_hung_provider_of_an_overloaded_farm_is_blamed(world, caplog):
     caller = await start(world, [hang, wait, wait], limit=4)
