@@ -81,6 +81,23 @@ async def test_an_alarm_passes_what_fills_the_link(world, load, others, share):
         assert listener.size > share * RATE * (world.now - began)
 
 
+@pytest.mark.parametrize("latency", [0.0002, 0.02])
+@pytest.mark.parametrize("size", [30_000, 200_000, 900_000])
+@pytest.mark.parametrize("patterns", [("cam/", ""), ("cam/", "", "cam/0")])
+@simulated
+async def test_overlapping_subscriptions_share_the_message_that_opens_their_connection(
+    world, patterns, size, latency
+):
+    lan = world.link(latency=latency)
+    robot, station = [await world.host(name, lan).start_node() for name in ("robot", "station")]
+    robot.host.interface.bandwidth = RATE
+    _, *cameras = [await Listener.start(station, pattern) for pattern in ("alarm", *patterns)]
+    await asyncio.sleep(3)
+    robot.run(film(robot.node, size, rate=0.35 * RATE))
+    await asyncio.sleep(5)
+    assert max(camera.delays[-1] for camera in cameras) < 0.2 + size / RATE
+
+
 @simulated
 async def test_a_slow_encrypted_link_is_not_taken_for_a_blocked_event_loop(world):
     lan, secret, rate = world.link(), covey.Secret.generate(), 250_000
