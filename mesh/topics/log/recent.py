@@ -26,12 +26,14 @@ class Recent:
 
     Attributes:
         floor: it has every message after this position.
+        stale_until: the batches up to this position are only for subscriptions that resume.
         size, max_size: the bytes that it holds, and their limit.
         added_bytes: the size of all batches that it has ever had.
     """
 
     def __init__(self) -> None:
         self.floor = 0
+        self.stale_until = 0
         self.size = 0
         self.added_bytes = 0
         self.max_size = MAX_RECENT_BYTES
@@ -54,6 +56,10 @@ class Recent:
         while self._flushes and (self._flushes[0][0].until <= until or self.size > self.max_size):
             self._release_oldest()
         self._index = None
+
+    def mark_stale(self, until: int) -> None:
+        """Withhold the batches up to a position from subscriptions that meet this publisher for the first time."""
+        self.stale_until = self.rewind(until, 0) or self.stale_until
 
     def _release_oldest(self) -> None:
         for part in self._flushes.popleft():

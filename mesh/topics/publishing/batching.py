@@ -42,7 +42,10 @@ MAX_EXPANDED_BYTES = 32 << 20
 """The size of the recent batches while a subscriber without a cursor is expected. It covers the few hundred
 milliseconds of connecting at the rate of a gigabit link."""
 _SWEEP_INTERVAL = 30.0
-"""A recent batch is released by the second sweep that follows it, so a stall of the event loop does not age it."""
+"""A recent batch is stale from the second sweep that follows it, so a stall of the event loop does not age it."""
+_STALE_NANOSECONDS: Final = 100 * 10**9
+"""How much longer it is held for subscriptions that resume. In all, that covers an outage of two minutes and the
+reconnection. After a longer one, old commands would do more harm than their loss."""
 
 
 class CountedTopic(Topic):
@@ -114,6 +117,7 @@ class Batcher:
         self.copies = 0
         self.local_sink: Callable[[str, bytes, int, int], bool] | None = None
         self.recount: Callable[[CountedTopic], None] = lambda _topic: None
+        self._expanded_until = 0
         self.is_awaited: Callable[[], bool] = lambda: False
         self.on_load: Callable[[CountedTopic, int], None] | None = None
         self._loop = asyncio.get_running_loop()
@@ -288,9 +292,15 @@ class Batcher:
 
     # -- the recent batches
 
-    def expect_subscriber(self) -> None:
-        """Hold more recent batches for a while, because a subscriber may soon ask for them."""
+    def expect_subscriber(self, *, has_lost_cursors: bool = False) -> None:
+        """Hold more recent batches for a while, because a subscriber may soon ask for them.
+
+        Args:
+            has_lost_cursors: it was connected, and may need them for as long as they are held.
+        """
         self.log.recent.max_size = MAX_EXPANDED_BYTES
+        if has_lost_cursors:
+            self._expanded_until = self.now() + _STALE_NANOSECONDS
         self._schedule_sweep()
 
     def _schedule_sweep(self) -> None:
@@ -301,8 +311,10 @@ class Batcher:
     def _release_old(self, until: int) -> None:
         self._sweep = None
         if not self.is_awaited():
-            self.log.recent.max_size = recent.MAX_RECENT_BYTES
-            self.log.recent.release(until)
+            if until > self._expanded_until:
+                self.log.recent.max_size = recent.MAX_RECENT_BYTES
+            self.log.recent.mark_stale(until)
+            self.log.recent.release(until - _STALE_NANOSECONDS)
         if self.log.recent.size or self.log.recent.max_size > recent.MAX_RECENT_BYTES:
             self._schedule_sweep()
 
