@@ -19,6 +19,7 @@ import os.path as _path
 from typing import TYPE_CHECKING
 
 from covey.lazy_names import lazy_names
+from covey.system import process_start as _process_start  # noqa: F401 - it notes the time
 from covey.version import __version__ as __version__
 
 # Most subpackages are in the repository's root, and this folder links to them. The source distribution has no links,

@@ -44,7 +44,7 @@ _LOSSES = {
     "--no-lookback",
     "skips_lookback",
     is_flag=True,
-    help="Leave out the messages of the two seconds before the start, which an earlier run may have printed.",
+    help="Leave out the messages that were published while this command was starting.",
 )
 @json_option
 def command(

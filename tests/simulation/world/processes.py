@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextvars import Context
 from math import inf
 
@@ -26,6 +27,7 @@ class Process:
         self.pid = _FIRST_PID + len(host.processes)
         self.task = None
         self.node = None
+        self.started_at = self.call(time.monotonic)
         self.callback_time = 0.0
         self.is_running = True
         self.is_dead = False

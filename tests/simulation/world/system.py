@@ -22,13 +22,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from covey import unexpected
 from covey.bounded import BoundedTable
 from covey.discovery import interfaces
-from covey.mesh.topics import inbox
+from covey.mesh.topics import inbox, lookback
 from covey.mesh.topics.subscribing import native
 from covey.mesh.trust import directory_watch
 from covey.security import sodium
 from covey.security.trust import node_ids
 from covey.security.trust.announcement_secrets import EpochSecret
-from covey.system import descriptors, interface_snapshot, linux_interfaces, sockets, threads
+from covey.system import descriptors, interface_snapshot, linux_interfaces, process_start, sockets, threads
 from covey.transports import lookup
 from covey.transports.multicast import acceleration
 
@@ -57,10 +57,17 @@ def simulated_system(world):
     # These numbers change the sizes of frames, so a run would depend on the tests before it.
     patches.set(inbox, "_ids", itertools.count(1))
     patches.set(native, "_attempts", itertools.count(1))
+    patches.replace(process_start, "process_started_at", _process_started_at)
+    patches.set(lookback, "_closed_at", BoundedTable(100_000))
+    patches.set(lookback, "_key", lambda subscription: (PROCESS.get(), subscription.pattern))
     _remember_signatures(patches)
     _remember_interface_choices(patches)
     patches.set(EpochSecret, "at", _remembered_secret_at)
     return patches
+
+
+def _process_started_at():
+    return process.started_at if (process := PROCESS.get()) else 0.0
 
 
 def _process():

@@ -1,0 +1,37 @@
+"""How far the subscription of a new node reaches back, so that programs that start together meet."""
+
+from __future__ import annotations
+
+import time
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+from covey.bounded import BoundedTable
+from covey.system.process_start import process_started_at
+
+if TYPE_CHECKING:
+    from .inbox import Inbox
+
+_MAX_PATTERNS = 1000
+"""The closed subscriptions that are remembered. Only those of the last few seconds matter."""
+_closed_at: BoundedTable[tuple[float, int], float] = BoundedTable(_MAX_PATTERNS)
+"""By `_key`, the monotonic time at which a subscription of any node was last closed."""
+
+
+def _key(subscription: Inbox[Any]) -> tuple[float, int]:
+    """Identify the process, which may have been forked, and the pattern, which may be long."""
+    return process_started_at(), hash(subscription.pattern)
+
+
+def note_closed(subscription: Inbox[Any]) -> None:
+    """Keep a later subscription of this process from repeating the messages of this one."""
+    _closed_at[_key(subscription)] = time.monotonic()
+
+
+def handled_until(subscription: Inbox[Any]) -> float:
+    """Return the monotonic time up to which an earlier run or subscription may have handled the messages."""
+    if subscription.keeper_clock is not None:
+        return (
+            -inf
+        )  # A keeper recognizes what it has stored, so a quick restart leaves no gap in its history.
+    return _closed_at.get(_key(subscription)) or process_started_at()
