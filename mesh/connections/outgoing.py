@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 from math import inf
@@ -29,6 +29,7 @@ from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.constants import LISTENER
 from covey.unexpected import keep_running
 
+from ..backlog import delivered_by, has_backlog
 from ..events import is_application_message
 from ..peers.actions import Action, Connect, Disconnect, Redial, Release, Send
 from ..peers.session import MAX_IN_FLIGHT
@@ -77,6 +78,9 @@ needs a good part of that."""
 _LINGER = 0.25
 """Seconds that closing may take to send the last messages to a peer that exited. It may still be reading, but is
 probably gone, so this is short."""
+_FIRST_PAUSE = 0.001
+_MAX_PAUSE = 0.05
+"""Seconds between the checks of a backlog, which double from the first. The kernel has no event for its progress."""
 
 _log = get_logger(__name__)
 
@@ -371,6 +375,29 @@ class OutgoingConnection:
         return self._pipe is not None and self._pipe.unsent > 0
 
     @property
+    def has_backlog(self) -> bool:
+        """Whether the connection works, and is far from having delivered the application's whispers and shouts."""
+        if not (self.messages and self._is_up) or self._pipe is None:
+            return False
+        return has_backlog(self._pipe) and any(is_application_message(frames[1:2]) for frames in self._held())
+
+    def _held(self) -> Iterator[list[bytes]]:
+        """Yield the messages with content that the peer may lack."""
+        return (frames for frames in chain(self._sent, self._queue) if len(frames) > 1)
+
+    @property
+    def is_delivering(self) -> bool:
+        """Whether the peer's machine has yet to get some messages."""
+        if self._closed:
+            return False
+        return self.has_unsent or (self._pipe is not None and has_backlog(self._pipe, tolerance=0))
+
+    @property
+    def delivered(self) -> int:
+        """The bytes that the peer's machine has acknowledged on the present connection."""
+        return delivered_by(self._pipe) if self._is_up and self._pipe is not None else 0
+
+    @property
     def is_unreached(self) -> bool:
         """Whether messages with content wait for a connection."""
         waiting = islice(self._queue, self._retransmissions, None)
@@ -617,6 +644,25 @@ class OutgoingConnections:
 
         while pending := Pending(filter(is_pending, self._connections), is_pending):
             await pending.wait(self._changed)
+
+    def with_backlog(self) -> list[UUID]:
+        """Return the peers for which whispers or shouts have piled up."""
+        return [uuid for uuid, connection in self._connections.items() if connection.has_backlog]
+
+    async def drain_backlogs(self, stall_timeout: float) -> None:
+        """Wait until the whispers and shouts that have piled up are delivered, or make no progress for some seconds."""
+        clock = asyncio.get_running_loop().time
+        backlogs = [self._connections[uuid] for uuid in self.with_backlog()]
+        delivered = {connection: connection.delivered for connection in backlogs}
+        deadline = clock() + stall_timeout
+        pause = _FIRST_PAUSE
+        while delivered and clock() < deadline:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _MAX_PAUSE)
+            earlier = delivered
+            delivered = {one: one.delivered for one in earlier if one.is_delivering}
+            if any(size > earlier[one] for one, size in delivered.items()):
+                deadline = clock() + stall_timeout
 
     async def close(self, linger: float = _LINGER) -> None:
         """Send the last messages, for at most `linger` seconds, and close everything."""

@@ -15,6 +15,7 @@
     peers to be reconnected          no datagram can carry its goodbye       ATTEMPT
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
     acknowledgements                 it has published with `wait=True`       while they make progress
+    peers to take its backlog        it has ended normally                   while they make progress
 
 The names are those of `covey.timeouts`. A cancelled or interrupted program gets only the row that always applies.
 """
@@ -43,12 +44,17 @@ newcomer at about the same time, and a short program's exit waits this long."""
 _FLUSH_RESERVE = 0.2
 """Seconds of `Timings.leaving` that are reserved for sending queued messages. Waiting for subscribers could otherwise
 use up the time, and leave none for those that have come."""
+_BACKLOG_STALL = 5.0
+"""Seconds without progress after which a leaving node gives up on a peer's backlog. A peer that computes between two
+messages reads nothing meanwhile, but a suspended one must not hold up the exit for long."""
+_REPORT_AFTER = 2.0
+"""Seconds after which a leaving node says whose backlog it waits for."""
 _POLL_INTERVAL = 0.01
 """Seconds between checks of what a leaving node waits for. A program's exit waits for them, so this is short."""
 
 
 class Shutdown:
-    """Limits shutdown to `timeout` seconds, plus the time for distant peers and `wait=True` messages.
+    """Limits shutdown to `timeout` seconds, plus the time for distant peers and for backlogs.
 
     Attributes:
         missed: the names of the subscribing peers that did not appear in time; known once the node has left.
@@ -60,6 +66,7 @@ class Shutdown:
         self._loop = asyncio.get_running_loop()
         self._last_peer_at = 0.0
         self._is_cancelled = False
+        self._is_normal = False
         self._deadline = inf
         self._alone_at = inf
         """When a node that has never had a peer stops waiting for one."""
@@ -81,11 +88,12 @@ class Shutdown:
         """Record that a peer that may subscribe has entered; more may follow."""
         self._last_peer_at = self._loop.time()
 
-    def begin(self, *, is_cancelled: bool) -> None:
-        """Start the timeout. A cancelled or interrupted program gets no extensions."""
+    def begin(self, *, is_cancelled: bool, is_normal: bool) -> None:
+        """Start the timeout. A cancelled or interrupted program gets no extensions, and a normal end gets all."""
         self._deadline = self._loop.time() + self._timeout
         self._alone_at = self._deadline - _FLUSH_RESERVE
         self._is_cancelled = is_cancelled
+        self._is_normal = is_normal
 
     async def wait_while(self, condition: Callable[[], bool], limit: float) -> None:
         """Wait for at most `limit` seconds while a condition holds, on top of the usual limit."""
@@ -133,12 +141,27 @@ class Shutdown:
         try:
             if not self._is_cancelled:
                 started_at = self._loop.time()
-                await topics.drain()
+                await self._deliver(connections)
                 self._deadline += self._loop.time() - started_at
             await self._wait_for_plain_peers(connections, self._deadline - farewell())
         finally:
             connections.core.say_goodbye()
             connections.process_actions()
+
+    async def _deliver(self, connections: Connections) -> None:
+        """Wait while peers take the messages with `wait=True`, and after a normal end all others."""
+        publication = connections.topics.publication
+        if not self._is_normal:
+            await publication.drain()
+            return
+        report = self._loop.call_later(_REPORT_AFTER, _report_backlogs, connections)
+        try:
+            await publication.drain()
+            stall_timeout = _BACKLOG_STALL + timeouts.STALL.at(_slowest(connections, connections.table.peers))
+            await publication.drain_backlogs(stall_timeout)
+            await connections.outgoing.drain_backlogs(stall_timeout)
+        finally:
+            report.cancel()
 
     async def _wait_for_plain_peers(self, connections: Connections, deadline: float) -> None:
         """Wait until Zyre and pyre nodes have read their messages, which they discard once they hear the goodbye.
@@ -253,6 +276,17 @@ class Shutdown:
                 "peers that subscribe to topics did not connect in time, and miss the last messages: %s",
                 ", ".join(map(repr, self.missed + others)),
             )
+
+
+def _report_backlogs(connections: Connections) -> None:
+    peers = connections.table.peers
+    names = {peers[uuid].name for uuid in connections.outgoing.with_backlog() if uuid in peers}
+    names.update(connections.topics.publication.names_of_awaited())
+    if names:
+        _log.warning(
+            "leaving: waiting for %s to receive the last messages; Ctrl-C gives them up",
+            ", ".join(map(repr, sorted(names))),
+        )
 
 
 async def _wait_for_distant_peers(connections: Connections, since: float) -> None:

@@ -17,11 +17,11 @@ from covey.system.interface import Interface
 from covey.system.interfaces import is_wireless, list_interfaces
 from covey.transports.stream import StreamLink
 
+from ...backlog import delivered_by
 from ..host import TopicHost
 from ..log.cursor import Cursor
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
-from ..publishing.progress import delivered_by
 from ..publishing.session import Session
 from ..wire import FEEDS_PROPERTY
 from . import network, tuning

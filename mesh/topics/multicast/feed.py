@@ -25,12 +25,13 @@ from covey.system.interface import Interface
 from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
+from ...backlog import delivered_by
 from ..log.batch import Batch, Reason, Retention
 from ..log.cursor import Cursor, CursorOwner
 from ..log.frames import Data, Join, Leave, ReceiverReport, encode
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
-from ..publishing.progress import delivered_by, has_unsent
+from ..publishing.progress import has_unsent
 from ..publishing.session import Session
 from ..wire import LARGE
 from . import tuning

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 
 from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
 from covey.messaging.waiting import Pending, WaitQueue
 from covey.transports.stream import StreamLink
 
+from ...backlog import delivered_by, has_backlog
 from ..log.batch import Reason
 from ..log.cursor import Cursor
 from .pauses import Pauses
-from .progress import delivered_by, has_unsent
+from .progress import has_unsent
 from .recipient import Recipient
 from .recipients import Recipients
 from .session import Session
@@ -84,6 +85,37 @@ class Barrier:
         if not target or not self._is_awaited(recipient, cursor):
             return False
         return not (recipient.has_confirmed(cursor, target) and recipient.has_answered(self._answer_after))
+
+
+class Backlogs:
+    """Tracks the subscribers whose machines lack messages of an ordinary subscription.
+
+    Unlike a `Barrier`, it needs no answers, so a busy program holds up nothing that its kernel can take.
+
+    Args:
+        may_return: returns whether a subscriber whose connection breaks is still worth waiting for.
+    """
+
+    def __init__(self, recipients: Iterable[Recipient], may_return: Callable[[Recipient], bool]) -> None:
+        self._may_return = may_return
+        self._targets = {
+            recipient: {cursor: cursor.messages_until for cursor in recipient.ordinary_cursors()}
+            for recipient in recipients
+            if recipient.pipe is not None and (_is_behind(recipient) or has_backlog(recipient.pipe))
+        }
+
+    def poll(self) -> Pending[Recipient]:
+        """Return the subscribers that are behind."""
+        return Pending(filter(self._lacks_messages, self._targets), self._lacks_messages)
+
+    def _lacks_messages(self, recipient: Recipient) -> bool:
+        targets = self._targets[recipient]
+        cursors = [one for one in recipient.ordinary_cursors() if one.acknowledged < targets.get(one, 0)]
+        if not cursors or not self._may_return(recipient):
+            return False
+        if recipient.pipe is None or has_backlog(recipient.pipe, tolerance=0):
+            return True
+        return any(cursor.position < targets[cursor] for cursor in cursors)
 
 
 async def wait_while_progressing(

@@ -7,11 +7,6 @@ from covey.transports.authentication import without_port
 from covey.transports.stream import StreamLink
 
 
-def delivered_by(pipe: Pipe) -> int:
-    """Return the bytes of a connection that the subscriber's machine has acknowledged."""
-    return pipe.link.sent - pipe.link.unacknowledged if isinstance(pipe.link, StreamLink) else 0
-
-
 def has_unsent(pipe: Pipe) -> bool:
     """Return whether a connection has bytes that the subscriber's machine has not acknowledged."""
     if pipe.unsent > 0:

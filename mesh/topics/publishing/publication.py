@@ -33,7 +33,7 @@ from ..interest import Interest, InterestAnswer
 from ..log.cursor import Cursor
 from ..log.frames import Will
 from ..tombstones import REPLICAS, TombstoneLog
-from .closing import Barrier, wait_while_progressing
+from .closing import Backlogs, Barrier, wait_while_progressing
 from .newcomers import Newcomers
 from .recipient import FROZEN_AFTER, Recipient
 from .recipients import recipients_of
@@ -87,6 +87,8 @@ class Publication:
         self._is_holding = False
         self._satisfied_deaths = 0
         """The subscribers that have died with all messages confirmed. They are lost only if another one follows."""
+        self._unconfirmed: Callable[[], Iterable[Recipient]] = tuple
+        """Returns the subscribers for which `drain` waits, or has waited in vain."""
         self._newcomers = Newcomers(self.socket, host)
         self.batcher.is_awaited = lambda: self._is_holding or self.lacks_subscribers()
 
@@ -341,6 +343,7 @@ class Publication:
         if not self.batcher.has_reliable:
             return
         barrier = Barrier(self._recipients, is_awaited, needs_answer=True)
+        self._unconfirmed = barrier.poll
         slowest = max((self._host.round_trip(recipient.uuid) for recipient in barrier.poll()), default=0.0)
         await wait_while_progressing(
             barrier.poll, STALL_TIMEOUT + timeouts.STALL.at(slowest), self.socket.changed
@@ -351,6 +354,21 @@ class Publication:
             _warn_of_unconfirmed(recipient)
         self.uploads.review()
         self.uploads.is_over = True
+
+    async def drain_backlogs(self, stall_timeout: float) -> None:
+        """After `drain`, wait until the other messages have reached the subscribers, while those make progress."""
+        stalled = {*self._unconfirmed()}
+        backlogs = self._backlogs(one for one in self._recipients if one not in stalled)
+        await wait_while_progressing(backlogs.poll, stall_timeout, self.socket.changed)
+
+    def names_of_awaited(self) -> list[str]:
+        """Return the names of the subscribers that hold up leaving, or the addresses of plain sockets."""
+        awaited = [*self._unconfirmed(), *self._backlogs(self._recipients).poll()]
+        return [one.pipe.address if one.is_plain and one.pipe is not None else one.name for one in awaited]
+
+    def _backlogs(self, recipients: Iterable[Recipient]) -> Backlogs:
+        self._log.flush()
+        return Backlogs(recipients, lambda one: not one.was_cut_off and self._may_answer(one))
 
 
 def _warn_of_unconfirmed(recipient: Recipient) -> None:

@@ -15,11 +15,11 @@ from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
+from ...backlog import delivered_by
 from ..log.cursor import MAX_QUEUED_BYTES, Cursor, CursorOwner
 from ..log.frames import Will
 from ..pattern import TopicPattern
 from ..wire import REPORT, Kind
-from .progress import delivered_by
 
 if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns

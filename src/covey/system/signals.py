@@ -31,6 +31,24 @@ def is_failure(error: BaseException | None) -> bool:
     return isinstance(error, Exception)
 
 
+def is_normal_end(error: BaseException | None) -> bool:
+    """Return whether a block that ends with this exception has finished its work, and nobody has told it to stop."""
+    if any(stop.received for stop in _active):
+        return False
+    if isinstance(error, SystemExit) and not isinstance(error, KeyboardInterrupt):
+        return error.code in (None, 0) and not _comes_from_handler(error)
+    return error is None
+
+
+def _comes_from_handler(error: BaseException) -> bool:
+    """Return whether a signal's handler has raised an exception, as `lambda *_: sys.exit()` does."""
+    handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
+    trace = error.__traceback__
+    while trace is not None and trace.tb_frame.f_code not in handlers:
+        trace = trace.tb_next
+    return trace is not None
+
+
 class StopSignals:
     """Handles signals inside its `with` block. Each of them cancels the coroutine that was passed to `run`.
 
