@@ -28,6 +28,8 @@ class Waiting(NamedTuple):
     message: TopicMessage[Any]
     deadline: float
     """The monotonic time at which it is too old."""
+    size: int
+    """Its memory, in bytes."""
     disconnects: int = 0
     """How many connections have ended with it as the first unacknowledged message."""
 
@@ -65,20 +67,22 @@ class Backlog:
     def add(self, message: TopicMessage[Any]) -> None:
         """Append a message. The time that it has spent in the mesh counts as waiting."""
         # Last words are dated when they are prepared, which can be long before they take effect.
-        is_age_known = message.sent and not is_last_words(message)
-        age = max(0.0, time.time() - message.sent) if is_age_known else 0.0
-        self._queue.append(Waiting(message, time.monotonic() + MAX_WAIT - age))
-        self._grow(memory_of(message))
+        sent = message.sent
+        is_age_known = sent and not is_last_words(message)
+        age = max(0.0, time.time() - sent) if is_age_known else 0.0
+        size = memory_of(message)
+        self._queue.append(Waiting(message, time.monotonic() + MAX_WAIT - age, size))
+        self._grow(size)
 
     def put_back(self, unacknowledged: Sequence[Waiting]) -> None:
         """Return the messages of a connection that has ended, oldest first, to the front of the queue."""
         self._queue.extendleft(reversed(unacknowledged))
-        self._grow(sum(memory_of(waiting.message) for waiting in unacknowledged))
+        self._grow(sum(waiting.size for waiting in unacknowledged))
 
     def pop(self) -> Waiting:
         """Remove and return the first message."""
         waiting = self._queue.popleft()
-        self._bytes -= memory_of(waiting.message)
+        self._bytes -= waiting.size
         if not self._queue:
             self.filled.clear()
             self.emptied.set()

@@ -7,7 +7,6 @@ import socket
 import ssl
 import threading
 import time
-import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -46,7 +45,6 @@ _MAX_BUFFERED = 16 << 20
 _MESSAGE_OVERHEAD = 2000
 """Memory overhead of paho's objects per message, in bytes."""
 _MAX_PACKET = (1 << 28) - 1
-_MAX_SUBSCRIPTION_ID = (1 << 28) - 1
 _UNUSED_FILTER = "covey/none"
 """Unsubscribing from it makes a round trip that changes nothing."""
 
@@ -117,11 +115,6 @@ class _Paho(paho.Client):
             self._out_messages.pop(identifier, None)
 
 
-def subscription_id(topic_filter: str) -> int:
-    """Return the Subscription Identifier of a filter, which is the same on every connection."""
-    return zlib.crc32(topic_filter.encode()) % _MAX_SUBSCRIPTION_ID + 1
-
-
 def close_paho(client: paho.Client) -> None:
     """Wait for the thread of a disconnected client, and close its sockets."""
     # paho clears its thread attribute when the thread exits, which races with `loop_stop`.
@@ -145,12 +138,12 @@ class BrokerClient:
 
     Attributes:
         can_retain: whether the broker supports retained messages.
+        has_subscription_ids: whether it supports Subscription Identifiers.
         max_packet: the largest packet that it accepts, in bytes.
         node: the uuid of its node in hex, if it is a covey broker; otherwise empty.
         in_flight: messages that it has not acknowledged, oldest first, by packet identifier.
         is_resumed: whether it has kept the session of an earlier connection.
         heard_at: the monotonic time of its last packet; None before CONNACK.
-        dropped_at: the monotonic time at which it first turned out to have dropped packets; None if it has not.
     """
 
     def __init__(
@@ -169,7 +162,7 @@ class BrokerClient:
         self.in_flight: dict[int, Outgoing] = {}
         self.is_resumed = False
         self.heard_at: float | None = None
-        self.dropped_at: float | None = None
+        self._has_warned_of_drops = False
         self._clean_start = clean_start
         self._address = address
         self._client_id = client_id
@@ -179,7 +172,7 @@ class BrokerClient:
         self._qos = 1
         self._window = _MAX_IN_FLIGHT
         self._has_wildcards = True
-        self._has_subscription_ids = True
+        self.has_subscription_ids = True
         self._bytes_in_flight = 0
         self._loop = asyncio.get_running_loop()
         self._paho: _Paho
@@ -280,38 +273,42 @@ class BrokerClient:
         """Stop waiting for those of these packets that are still unanswered, although the broker has read them."""
         for identifier, message in messages.items():
             if self.in_flight.get(identifier) is message:
-                self._note_drop()
+                self._warn_of_drops()
                 self._paho.forget(identifier)
                 await self._finish(identifier, "")
         for request in requests.values():
             if request.reply.done():
                 continue
-            self._note_drop()
+            self._warn_of_drops()
             if request.repeat is None:
                 request.reply.set_result("")
             else:  # The filter may have been refused, and its retained messages were probably dropped too.
                 self._expect(request.repeat(), request)
         self._requests = {number: one for number, one in self._requests.items() if not one.reply.done()}
 
-    def _note_drop(self) -> None:
-        if self.dropped_at is None:
-            self.dropped_at = time.monotonic()
+    def _warn_of_drops(self) -> None:
+        if not self._has_warned_of_drops:
+            self._has_warned_of_drops = True
             _log.warning(
                 "the MQTT broker %s has dropped packets for this bridge, so messages of its clients may be lost; "
                 "with mosquitto, raise max_queued_messages",
                 self._address,
             )
 
-    def subscribe(self, name: str, *, no_local: bool) -> Awaitable[str]:
-        """Send SUBSCRIBE now. The result is the reason for a refusal, or empty."""
+    def subscribe(
+        self, name: str, identifier: int, *, no_local: bool, wants_retained: bool = True
+    ) -> Awaitable[str]:
+        """Send SUBSCRIBE now, with a Subscription Identifier. The result is the reason for a refusal, or empty."""
         if not self._has_wildcards and contains_wildcard(name):
             refused = self._loop.create_future()
             refused.set_result("Wildcard Subscriptions not supported")
             return refused
         options = SubscribeOptions(qos=self._qos, noLocal=no_local, retainAsPublished=True)
+        if not wants_retained:
+            options.retainHandling = SubscribeOptions.RETAIN_DO_NOT_SEND
         properties: Any = Properties(PacketTypes.SUBSCRIBE)  # type: ignore[no-untyped-call]
-        if self._has_subscription_ids:
-            properties.SubscriptionIdentifier = subscription_id(name)
+        if self.has_subscription_ids:
+            properties.SubscriptionIdentifier = identifier
 
         def send() -> int | None:
             return self._paho.subscribe(name, options=options, properties=properties)[1]
@@ -356,6 +353,9 @@ class BrokerClient:
             self._inbox_bytes = 0
             self._inbox_changed.notify()
         for handler, arguments in inbox:
+            if self.heard_at is not None and time.monotonic() - self.heard_at > MAX_WAIT:
+                # This process was paused, so the socket holds old messages.
+                raise ConnectionError(f"nothing was read from it for {MAX_WAIT:.0f} s")
             result = handler(*arguments)
             if result is not None:
                 await result
@@ -365,7 +365,7 @@ class BrokerClient:
         if reason.is_failure:
             raise ConnectionError(f"it refuses this client: {reason}")
         self.is_resumed = flags.session_present
-        self._has_subscription_ids = bool(getattr(limits, "SubscriptionIdentifierAvailable", True))
+        self.has_subscription_ids = bool(getattr(limits, "SubscriptionIdentifierAvailable", True))
         self.can_retain = bool(getattr(limits, "RetainAvailable", True))
         self.max_packet = min(_MAX_PACKET, getattr(limits, "MaximumPacketSize", _MAX_PACKET))
         self._qos = min(1, getattr(limits, "MaximumQoS", 1))

@@ -22,7 +22,7 @@ from covey.mesh.internal import hand_over_deletion
 from covey.mesh.topics.dates import SAME_TIME_NS, sent_of
 from covey.mesh.topics.marks import is_deletion, is_last_words
 from covey.mesh.topics.properties import DELETED
-from covey.mesh.values.json_values import to_payload
+from covey.mesh.values.json_values import typed_payload
 from covey.unexpected import run_until_one_ends
 
 from ..protocol.filters import check_topic, matches
@@ -38,11 +38,12 @@ from ..protocol.packets import (
 )
 from ..protocol.properties import decode_properties, from_mesh, to_mesh
 from .backlog import MAX_WAIT
-from .client import BrokerClient, Outgoing, subscription_id
+from .client import BrokerClient, Outgoing
 from .imported import Imported
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks
 from .route import HEADER
+from .stamps import LOOKUP, age_of, new_stamp
 from .stored import StoredValues
 from .successors import FAILOVER_TIME, Successors
 
@@ -70,10 +71,10 @@ _MAX_MEMBERS = 10_000
 _MAX_DISCONNECTS = 3
 """A message is skipped once this many connections have ended with it as the first unacknowledged one. A broker may
 disconnect instead of refusing a message, but one or two breaks may be the network's."""
-_MAX_SILENCE = MAX_WAIT + 15.0
-"""Seconds since the broker's last packet after which its session is discarded. An idle connection has a round trip
-every 15 s. The broker's own expiry begins only when it notices the outage, and may pause while it is down."""
-_MAX_PACKET_ID = 0xFFFF
+_STAMP_INTERVAL = 15.0
+"""Seconds between renewals of the inward subscriptions. An idle connection has a round trip as often."""
+_MAX_AGE = MAX_WAIT + _STAMP_INTERVAL
+"""Seconds since a stamp, or since the broker's last packet, after which its messages may have waited for too long."""
 _MAX_EXPIRY = 0xFFFFFFFF
 _FOREIGN = Mark("", "", "", "", "")
 """The mark of a retained message from one of the broker's own clients."""
@@ -90,8 +91,6 @@ class BridgeState:
         inherited: the topic and the publisher's hex uuid of each value that the mesh had when this bridge started.
         suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
         heard_at: the monotonic time of the broker's last packet on an earlier connection; None before the first.
-        dropped_at: the monotonic time since which the broker may hold messages that it has failed to send.
-        last_packet_id: the packet identifier of the last message with QoS 1 from the broker.
         lookups: the filters of unfinished lookups, whose subscriptions would stay in the broker's session.
     """
 
@@ -113,8 +112,6 @@ class BridgeState:
         self.inherited: set[tuple[str, str]] = set()
         self.suspects: Counter[int] = Counter()
         self.heard_at: float | None = None
-        self.dropped_at = math.inf
-        self.last_packet_id = 0
         self.lookups: set[str] = set()
 
     def mark_stale(self, topics: Iterable[str]) -> None:
@@ -174,9 +171,9 @@ class Session:
         self._state = state
         self._route = state.route
         self._on_ready = on_ready
-        is_stale = state.heard_at is not None and time.monotonic() - state.heard_at > _MAX_SILENCE
+        # The broker's own expiry begins only when it notices the outage, and may pause while it is down.
+        is_stale = state.heard_at is not None and time.monotonic() - state.heard_at > _MAX_AGE
         self.client = make_client(self._handle_message, self._handle_puback, clean_start=is_stale)
-        self._inward_ids = set(map(subscription_id, self._route.inward))
         self._retained: dict[str, Mark] = {}
         """The mark of the retained message on each outward topic, as seen on this connection."""
         self._confirmed: set[str] = set()
@@ -213,7 +210,11 @@ class Session:
         client = self.client
         try:
             await run_until_one_ends(
-                client.run(), client.keep_alive(), client.recover_answers(), self._synchronize()
+                client.run(),
+                client.keep_alive(),
+                client.recover_answers(),
+                self._synchronize(),
+                self._renew_stamps(),
             )
         finally:
             self._has_started.set()
@@ -253,10 +254,6 @@ class Session:
         state.heard_at = client.heard_at
         if client.got_invalid_packet and not client.in_flight:
             state.heard_at = -math.inf  # A resumed session would bring that packet again.
-        if self._has_caught_up:
-            state.dropped_at = math.inf
-        if client.dropped_at is not None:
-            state.dropped_at = min(state.dropped_at, client.dropped_at)
 
     def _requeue_unacknowledged(self) -> None:
         state = self._state
@@ -322,7 +319,7 @@ class Session:
     async def _subscribe(self) -> None:
         self._has_subscribed = True
         self._confirmed.clear()  # A queued message may have been cleared since.
-        replies = [self.client.subscribe(name, no_local=True) for name in self._route.inward]
+        replies = [self.client.subscribe(name, new_stamp(), no_local=True) for name in self._route.inward]
         self._on_ready(self)
         for name, reply in zip(self._route.inward, replies, strict=True):
             if reason := await reply:
@@ -334,6 +331,13 @@ class Session:
                 )  # fmt: skip
             else:
                 self._granted.append(name)
+
+    async def _renew_stamps(self) -> None:
+        while True:
+            await asyncio.sleep(_STAMP_INTERVAL)
+            if self.client.has_subscription_ids:
+                for name in self._granted:
+                    self.client.subscribe(name, new_stamp(), no_local=True, wants_retained=False)
 
     async def _refresh_stale(self) -> None:
         state = self._state
@@ -357,7 +361,7 @@ class Session:
         if not filters or not self.client.can_retain:
             return
         self._state.lookups.update(filters)
-        replies = [self.client.subscribe(topic_filter, no_local=False) for topic_filter in filters]
+        replies = [self.client.subscribe(topic_filter, LOOKUP, no_local=False) for topic_filter in filters]
         refusals = dict(zip(filters, await asyncio.gather(*replies), strict=True))
         refused = [name for name, reason in refusals.items() if reason]
         if refused and not self._was_refused:
@@ -455,7 +459,9 @@ class Session:
             self._withdrawn.add(topic)
             state.mark_stale([topic])
             return
-        properties, expires = from_mesh(message.properties, message.sent)
+        payload, content_type = typed_payload(message.encoding, message.data)
+        texts = {**message.properties, "content-type": content_type} if content_type else message.properties
+        properties, expires = from_mesh(texts, message.sent)
         if expires:
             if (remaining := expires - time.monotonic()) <= 0:
                 return
@@ -463,7 +469,7 @@ class Session:
         # A broker may disconnect a client that sends control characters.
         sender = "".join(character if character.isprintable() else "?" for character in message.sender.name)
         properties += mark.encode() + encode_property(USER, ("sender", sender))
-        outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties, source)
+        outgoing = Outgoing(topic, payload, retain, properties, source)
         if outgoing.size > self.client.max_packet:
             self._drop(message, f"the broker accepts at most {self.client.max_packet} bytes", retain=retain)
             return
@@ -506,11 +512,12 @@ class Session:
         topic = ""
         try:
             topic = message.topic
-            if self._is_overdue(message):
-                state.losses.add("the broker has delayed it, perhaps for too long", topic)
+            identifiers = set(getattr(message.properties, "SubscriptionIdentifier", ()))
+            stamps = identifiers - {LOOKUP}
+            # mosquitto repeats on the next connection what it has failed to send, however late that is.
+            if message.dup and stamps and min(map(age_of, stamps)) > _MAX_AGE:
+                state.losses.add(f"the broker has not delivered it within {MAX_WAIT:.0f} s", topic)
                 return
-            if message.qos:
-                state.last_packet_id = message.mid
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
             has_returned = self._recognize_bridge(marks, is_retained=bool(message.retain))
             if message.retain and marks and not has_returned:
@@ -520,29 +527,12 @@ class Session:
             if has_returned:
                 if message.retain:
                     await state.forget_imported([topic])
-            elif self._is_inward(message):
+            elif self._is_importing and self._route.is_inward(topic) and identifiers != {LOOKUP}:
                 await self._import(message)
         except PermissionDenied:
             state.losses.add("this node may not publish it", topic)
         except (CoveyError, PacketRefused, ValueError):
             state.losses.add("the mesh does not accept its topic, size or properties", topic)
-
-    def _is_overdue(self, message: MQTTMessage) -> bool:
-        """Whether the broker repeats a message that it has dropped long ago.
-
-        mosquitto sends those on the next connection, however late that is. It numbers its messages consecutively, so
-        the ones from the latest outage follow the last one that has arrived.
-        """
-        state = self._state
-        is_next = message.mid == state.last_packet_id % _MAX_PACKET_ID + 1
-        return message.dup and not is_next and time.monotonic() - state.dropped_at > _MAX_SILENCE
-
-    def _is_inward(self, message: MQTTMessage) -> bool:
-        """Whether a message is for the mesh. The broker may send a second copy for a lookup or a former filter."""
-        identifiers = getattr(message.properties, "SubscriptionIdentifier", ())
-        if identifiers and self._inward_ids.isdisjoint(identifiers):
-            return False
-        return self._is_importing and self._route.is_inward(message.topic)
 
     def _recognize_bridge(self, marks: list[Mark], *, is_retained: bool) -> bool:
         """Add the last bridge of this mesh that a message has passed to the members; return whether there is one."""
