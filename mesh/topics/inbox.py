@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
 from math import inf
@@ -95,6 +95,8 @@ class Inbox(MessageQueue, Generic[T]):
     also gets all values of other keepers, because only its file shows which of them are news."""
     read_interval: float = 0.0
     """Seconds for which its reader leaves messages queued on purpose, so that they do not count as late."""
+    read_ahead: Sequence[TopicMessage[Any]] = ()
+    """The messages that `covey.blocking` has taken, but its program has not read yet. Other threads remove them."""
     is_snapshot: bool = False
     """Whether it only collects the values for a `get`, and takes no live messages."""
     is_eager: bool = False
@@ -449,6 +451,21 @@ class Inbox(MessageQueue, Generic[T]):
     async def _yield_to_loop(self) -> None:
         """Let other tasks run once."""
         await asyncio.sleep(0)
+
+    def backlog_age(self) -> float:
+        """Return the seconds for which the oldest unread message has been due; 0 if there is none."""
+        if self.latest or self.is_snapshot:
+            return 0.0
+        oldest = self._taken[-1:]
+        with suppress(IndexError):
+            oldest.append(self.read_ahead[0])
+        oldest += (queue[0][0][0] for queue in (self._reserved, self._batches) if queue)
+        # A kept value is old by nature, and so is history from before the subscription.
+        times = [max(message.sent, self.began) for message in oldest if not message.kept]
+        if not times:
+            return 0.0
+        age = time.time() - min(times) - self.read_interval
+        return max(0.0, min(age, self.max_age or inf))
 
     def _check_age(self) -> None:
         """Warn if the next queued message is old, unless its publisher waits for this subscription."""

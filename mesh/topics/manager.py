@@ -30,6 +30,7 @@ from .message import TopicMessage
 from .multicast.threshold import Threshold
 from .properties import WAITED
 from .publishing.publication import Publication
+from .subscribing.backlogs import backlogs_of
 from .subscribing.local import LocalDelivery
 from .subscribing.manager import SubscriptionManager
 from .subscribing.will_order import WillOrder
@@ -576,7 +577,8 @@ class Topics:
         )
 
     def _node_counters(self) -> NodeCounters:
-        return replace(self._host.node_counters(), discarded=self._subscribing.dropped())
+        backlogs = backlogs_of(self._subscribing.subscriptions)
+        return replace(self._host.node_counters(), discarded=self._subscribing.dropped(), backlogs=backlogs)
 
     async def close(self) -> None:
         """End all subscriptions, and disconnect from their publishers."""

@@ -408,12 +408,13 @@ class _Flows:
             sent = self._sent[topic.publisher.uuid] + (others - _saved_copies(topic)) * topic.bytes_per_second
             self._sent[topic.publisher.uuid] = max(0.0, sent)
             self._messages += others * topic.messages_per_second
-            # A publisher reports only its slowest subscriber's delay, and not whose it is.
+            # Of the network's delays, a publisher reports only the longest, and not whose it is.
             if topic.delay and len(topic.readers) == 1:
                 (reader,) = topic.readers
                 self._delays[reader] = max(self._delays[reader], topic.delay)
         for node in nodes:
             self._lost[node.uuid] += node.discarded_per_second
+            self._delays[node.uuid] = max(self._delays[node.uuid], node.delay)
 
     def of(self, uuid: UUID, *, is_known: bool) -> Row:
         """Return the rates and the delay of a node, with None for each if it does not report."""

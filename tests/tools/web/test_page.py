@@ -508,3 +508,16 @@ async def test_the_page_works_with_its_token_until_that_is_replaced(browser: Bro
         assert page.errors == []
         (tmp_path / "token").unlink()
         await shows(page, "#verdict", "needs a new token")
+
+
+async def test_a_subscriber_that_is_behind_is_slow(browser: Browser) -> None:
+    camera, screen = peer("camera", 1), peer("screen", 2)
+    node = WatchingNode(
+        [camera, screen, peer("idle", 3)], [replace(published("t", camera, 1, screen), delay=120)]
+    )
+    async with serve(node) as url:
+        page = await browser.open(f"{url}#topics")
+        await shows(page, "tbody", "2 min")
+        await shows(page, "#troubles", "2 min behind")
+        await page.run("document.querySelector('.trouble.slow').click()")
+        await shows(page, "#detail", "latest=True")

@@ -210,3 +210,16 @@ async def test_certificates_that_should_be_renewed_are_sent(monkeypatch: pytest.
             "me": ends["me"],
             "fresh": None,
         }
+
+
+async def test_a_stored_value_replaces_the_topic_of_its_lost_publisher() -> None:
+    lost, keeper = peer("lost", 1), peer("keeper", 2)
+    node = WatchingNode([lost, keeper], [published("t", lost, "x")])
+    status = Status(node, "secret", ())
+    page_updates = PageUpdates(node, status, show_values=False)
+    page_updates._update(node)
+    node._peers, node._events = [keeper], [Exited(lost, "link lost")]
+    node._topics = [replace(published("t", keeper, "x"), held="stored", origin="lost")]
+    await status.follow()
+    page_updates._update(node)
+    assert [row["origin"] for row in page_updates._tables["topics"].values()] == ["lost (stored)"]
