@@ -25,7 +25,9 @@ __all__ = ["main"]
 async def _run(arguments: argparse.Namespace) -> dict[str, object]:
     with tempfile.TemporaryDirectory() as directory:
         words = ["mesh=flood"]
-        if not arguments.open:
+        if arguments.open:
+            words.append("trust=open")
+        else:
             Secret.generate().save(f"{directory}/secret")
             words.append(f"secret={directory}/secret")
         async with Lan(3) as lan:

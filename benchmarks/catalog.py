@@ -238,6 +238,7 @@ def main() -> None:
         parser.error(f"unknown case: {', '.join(unknown)}")
     else:
         isolate()
+        os.environ["COVEY_TRUST"] = "open"  # So that no secret is stored in the user's home folder.
         asyncio.run(measure(arguments.cases or list(CASES), arguments.nodes))
 
 

@@ -32,7 +32,7 @@ _SERVER = """
 import asyncio, covey
 
 async def main():
-    async with covey.Node.from_environment() as node, node.subscribe("inbox") as inbox:
+    async with covey.Node() as node, node.subscribe("inbox") as inbox:
         await node.publish("state", 1, keep=True)
         async with node.serve("echo", lambda call: call.data), node.offer("web", 80, check="none"):
             print("ready", flush=True)
@@ -55,7 +55,7 @@ while True:
 _PROGRAMS = {
     "publish once": """
 import covey.blocking as covey
-with covey.Node.from_environment() as node:
+with covey.Node() as node:
     node.publish("inbox", 1)
 """,
     "publish once, zenoh": """

@@ -17,7 +17,7 @@ import covey
 
 COUNT = 500
 RUNS = 5
-START = "import asyncio, covey\nasync def main():\n    async with covey.Node(): pass\nasyncio.run(main())"
+START = "import asyncio, covey\nasync def main():\n    async with covey.Node(trust='open'): pass\nasyncio.run(main())"
 LAYOUTS = {
     "bridged": "link add veth{n} up master docker0 type veth peer name end{n} netns {pid}\n",
     "routed": "link add pod{n} up type veth peer name end{n} netns {pid}\nroute add 10.5.{high}.{low} dev pod{n}\n",
@@ -75,7 +75,7 @@ async def measure_changes(layout: str, count: int, pid: int) -> None:
         "a new address": lambda: ip("addr add 10.9.1.1/24 dev eth0\n"),
         "all containers stop": lambda: ip("".join(f"link set end{n} down\n" for n in range(count)), pid),
     }
-    async with covey.Node() as node, node.offer("web", 80, check="none"):
+    async with covey.Node(trust="open") as node, node.offer("web", 80, check="none"):
         await asyncio.sleep(3)
         for name, change in changes.items():
             longest = await longest_iteration(asyncio.ensure_future(asyncio.to_thread(change)))

@@ -38,13 +38,13 @@ import asyncio, sys, time
 from covey import Node, Secret
 
 name, others, secret_file, waits = sys.argv[1], int(sys.argv[2]) - 1, sys.argv[3], sys.argv[4] == "wait"
-secret = Secret.load(secret_file) if secret_file else None
+trust = Secret.load(secret_file) if secret_file else "open"
 if waits:
     print("ready", flush=True)
     sys.stdin.readline()
 
 async def main():
-    async with Node(name, mesh="start", secret=secret) as node:
+    async with Node(name, mesh="start", trust=trust) as node:
         await node.wait_for_peers(others, timeout=80)
         print(time.monotonic(), flush=True)
         async for _ in node.events():

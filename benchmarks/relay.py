@@ -23,14 +23,14 @@ __all__ = ["main"]
 
 
 async def _seed() -> None:
-    async with covey.Node("seed", gossip_bind="tcp://*:5670"):
+    async with covey.Node("seed", gossip_bind="tcp://*:5670", trust="open"):
         before, started = time.process_time(), time.monotonic()
         await asyncio.to_thread(sys.stdin.readline)
         print((time.process_time() - before) / (time.monotonic() - started))
 
 
 async def _send(seed: str, size: int) -> None:
-    async with covey.Node("sender", seeds=seed) as node:
+    async with covey.Node("sender", seeds=seed, trust="open") as node:
         async for event in node.events():
             if isinstance(event, covey.Entered) and event.peer.name == "receiver":
                 break
@@ -40,7 +40,7 @@ async def _send(seed: str, size: int) -> None:
 
 
 async def _receive(seed: str, seconds: float) -> None:
-    async with covey.Node("receiver", seeds=seed) as node:
+    async with covey.Node("receiver", seeds=seed, trust="open") as node:
         received, started = 0, 0.0
         async for event in node.events():
             if isinstance(event, covey.Whisper):

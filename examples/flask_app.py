@@ -8,7 +8,7 @@ from flask import Flask
 import covey.blocking as covey
 
 app = Flask(__name__)
-node = covey.Node.from_environment().open()  # Each worker imports this module, and gets its own node.
+node = covey.Node().open()  # Each worker imports this module, and gets its own node.
 
 
 @app.get("/temperature")

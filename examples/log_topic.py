@@ -24,7 +24,7 @@ class TopicHandler(logging.Handler):
             self.handleError(record)
 
 
-with covey.Node.from_environment("pump") as node:
+with covey.Node("pump") as node:
     handler = TopicHandler(node)
     logging.basicConfig(level=logging.INFO, handlers=[logging.StreamHandler(), handler])
     try:

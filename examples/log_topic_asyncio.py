@@ -24,7 +24,7 @@ class TopicHandler(logging.Handler):
 
 
 async def main():
-    async with covey.Node.from_environment("pump") as node:
+    async with covey.Node("pump") as node:
         handler = TopicHandler(node)
         logging.basicConfig(level=logging.INFO, handlers=[logging.StreamHandler(), handler])
         try:

@@ -10,7 +10,7 @@ import covey.blocking as covey
 
 def open_node():
     global node
-    node = covey.Node.from_environment().open()
+    node = covey.Node().open()
     node.wait_subscribed("squares")
 
 
@@ -20,7 +20,7 @@ def square(number):
 
 
 if __name__ == "__main__":
-    with covey.Node.from_environment("collector") as collector, collector.subscribe("squares") as squares:
+    with covey.Node("collector") as collector, collector.subscribe("squares") as squares:
         with multiprocessing.Pool(2, initializer=open_node) as pool:
             pool.map(square, range(10))
         print(sorted(squares.next(timeout=10).value for _ in range(10)))

@@ -26,7 +26,7 @@ if sys.argv[1:] not in (["serve"], ["watch"]):
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 signal.signal(signal.SIGINT, lambda *_: sys.exit(130))  # Ctrl-C leaves the blocks without a traceback.
 
-with covey.Node.from_environment() as node:
+with covey.Node() as node:
     if sys.argv[1] == "serve":
         with node.serve("move", move, limit=1):
             node.forever()

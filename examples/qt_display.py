@@ -32,7 +32,7 @@ timer.start(50)
 signal.signal(signal.SIGTERM, lambda *_: app.exit(143))
 signal.signal(signal.SIGINT, lambda *_: app.exit(130))
 
-with covey.Node.from_environment("display") as node:
+with covey.Node("display") as node:
     node.last_words("display/status", "offline", always=True)
     node.publish("display/status", "online", keep=True)
     node.subscribe("temp/", latest=True).on_message(store)

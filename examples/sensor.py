@@ -3,7 +3,7 @@
     python examples/sensor.py kitchen [SECRET_FILE]
     python examples/display.py [SECRET_FILE]
 
-Machines that have joined with `covey invite --new` and `covey join CODE` need no file.
+Machines that were paired with `covey invite` and `covey join CODE` need no file.
 """
 
 import asyncio

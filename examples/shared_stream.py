@@ -22,7 +22,7 @@ async def jobs(readings):
 
 
 async def main(role):
-    async with covey.Node.from_environment() as node:
+    async with covey.Node() as node:
         if role == "work":
             async with node.serve("store", store):
                 await node.forever()

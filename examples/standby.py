@@ -10,7 +10,7 @@ import covey
 
 
 async def main(name):
-    async with covey.Node.from_environment(name, headers={"role": "controller"}) as node:
+    async with covey.Node(name, headers={"role": "controller"}) as node:
         events = node.events()
         await node.wait_settled()  # Until then, an active controller may not have been found.
         was_active = None

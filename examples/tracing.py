@@ -24,7 +24,7 @@ async def measure(call):
 
 
 async def main(role):
-    async with covey.Node.from_environment() as node:
+    async with covey.Node() as node:
         if role == "serve":
             async with node.serve("measure", measure):
                 await node.forever()

@@ -25,6 +25,8 @@ async def run(name: str, options: dict[str, Any]) -> None:
         options["secret"] = covey.Secret.load(options["secret"])
     if "trust" in options:
         options["trust"] = covey.Authority(options["trust"])
+    elif "secret" not in options:
+        options["trust"] = "open"
     subscribes = options.pop("subscribe")
     loop, signals = asyncio.get_running_loop(), asyncio.Queue[int]()
     for number in (signal.SIGINT, signal.SIGUSR1):

@@ -33,7 +33,7 @@ async def test_the_tutorial_works_as_written(lan, tmp_path):
         (tmp_path / host).mkdir(exist_ok=True)
         return await hosts[host].start([*home, sys.executable, "-u", *module, *arguments], cwd=tmp_path)
 
-    invite = await start("covey invite --new")
+    invite = await start("covey invite")
     code = (await invite.read_until("covey join ")).split()[-1]
     assert await (await start("covey join", code)).wait() == 0
     assert await invite.wait() == 0
