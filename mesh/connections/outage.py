@@ -68,12 +68,13 @@ class OutageHold:
         peer = getattr(event, "peer", None)
         if not self.queue.is_queueing or peer is None:
             return False
-        if isinstance(event, Entered | Recovered | Whisper | Shout) and self._is_elsewhere(peer.uuid):
+        if isinstance(event, Entered) and self.queue.is_active and self._is_elsewhere(peer.uuid):
             self._has_contact.set()
-            if isinstance(event, Entered) and self.queue.is_active:
-                self.hidden.add(peer.uuid)
-            if not isinstance(event, Recovered):
-                self._senders.add(peer.uuid)
+            self.hidden.add(peer.uuid)
+            self._senders.add(peer.uuid)
+        elif isinstance(event, Recovered | Whisper | Shout) and peer.uuid in self._survivors:
+            self._has_contact.set()
+            self._senders.add(peer.uuid)
         return peer.uuid in self._senders  # No event may overtake another of its peer.
 
     def _note_silence(self, event: Evasive | Exited) -> None:

@@ -344,6 +344,12 @@ class OutgoingConnection:
         self.endpoint = endpoint
         self._must_reconnect.set()
 
+    def reset(self) -> None:
+        """Like `redial`, but also discard what the kernel has not delivered yet."""
+        if self._pipe is not None and isinstance(self._pipe.link, StreamLink):
+            self._pipe.link.reset_on_close()
+        self.redial(self.endpoint)
+
     @property
     def undelivered(self) -> int:
         """Number of the application's whispers and shouts that were not sent yet."""
