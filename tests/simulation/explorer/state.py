@@ -12,6 +12,8 @@ Its invariants:
 - *last words*: by then, no value is current whose author has died with last words on its topic.
 - *replaced*: at no time does a keeper or broker return to a value that it has seen replaced (`holders.py`).
 - *last write*: once the mesh is quiet, `get` has the last write of a topic's only writer (`writes.py`).
+- *events*: at the end, a message without `keep` changes no value that `get` returns.
+- *silence*: while a keeper is paused, `get` returns the topics that it returned before, or raises an error.
 
 The manual admits four kinds of disagreement, which are reported without failing:
 
@@ -34,11 +36,12 @@ import itertools
 import random
 import shutil
 import time
+from contextlib import suppress
 from functools import partial
 from math import inf
 from pathlib import Path
 
-from covey.errors import NotStored
+from covey.errors import IncompleteResult, NotStored
 from covey.mesh.topics.dates import MAX_CLOCK_ERROR
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
@@ -216,6 +219,7 @@ class StateScenario:
             await self._check()
             if self._timeline.violations:
                 return
+        await self._check_events_and_silence()
 
     # Steps
 
@@ -586,6 +590,33 @@ class StateScenario:
                 )
             for values in self._running_readers:
                 self._check_running(topic, values.get(topic), value)
+
+    async def _check_events_and_silence(self):
+        reader = await self._visitor.start_node()
+
+        async def read():
+            return {message.topic: message.data for message in await reader.node.get("house/")}
+
+        before = await reader.run(read())
+        command = await self._visitor.start_node()
+        await command.run(wait_for_subscribers(command.node, 2))
+        for topic in before:
+            await command.run(command.node.publish(topic, b"event"))
+        await command.exit()
+        await asyncio.sleep(2)
+        for topic, value in (await reader.run(read())).items():
+            if value == b"event":
+                self._timeline.violation("events", f"an event has replaced {before[topic]} on {topic}")
+
+        # Keepers that disagree in an accepted way cannot stand in for each other.
+        for keeper in () if self._disputes else self._running("keeper")[:1]:
+            self._timeline.note(f"FAULT {keeper.host.name} is paused")
+            keeper.process.stop()
+            with suppress(IncompleteResult):
+                if missing := before.keys() - await reader.run(read()):
+                    self._timeline.violation("silence", f"`get` has succeeded without {sorted(missing)}")
+            keeper.process.resume()
+        await reader.exit()
 
     def _check_not_outranked(self, broker, message, current):
         is_simultaneous = self._times.get(message.payload, -inf) == self._times.get(current, inf)

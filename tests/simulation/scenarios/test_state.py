@@ -116,7 +116,33 @@ async def test_an_event_is_stored_for_programs_but_never_retained(world, tmp_pat
     await house.publish(panel, b"open")
     await panel.exit()
     assert await house.retained(await house.broker()) == [b"closed"] * has_value
-    assert await house.get() == data(await house.follow()) == [b"open"]
+    assert await house.get() == data(await house.follow()) == [b"closed" if has_value else b"open"]
+
+
+@simulated
+async def test_an_event_is_served_once_the_value_is_cleared(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    await house.command(pub, "21", "--retain")
+    await house.command(pub, "35")
+    assert await house.get() == data(await house.follow()) == [b"21"]
+    await house.command(clear)
+    assert await house.get() == []
+    await house.command(pub, "36")
+    assert await house.get() == data(await house.follow()) == [b"36"]
+
+
+@simulated
+async def test_a_keeper_serves_a_dropped_pattern_only_as_history(world, tmp_path):
+    house = House(world, tmp_path)
+    keeper = await house.keeper()
+    await house.command(pub, "21", "--retain")
+    await keeper.exit()
+    keeper = await house.node("keeper")
+    await keeper.enter(keeper.call(keeper.node.keeper, "house/d", tmp_path / "keeper.db"))
+    await asyncio.sleep(2)
+    assert await house.get() == data(await house.follow()) == []
+    assert await house.get(since=1) == [b"21"]
 
 
 @pytest.mark.parametrize("latest", [False, True])

@@ -52,7 +52,7 @@ async def test_a_keeper_serves_no_topic_that_it_has_lost_a_permission_for(world,
 @pytest.mark.parametrize("change", ["none", "expired", "revoked", "restricted"])
 @pytest.mark.parametrize("end", ["exits", "dies"])
 @simulated
-async def test_a_keeper_warns_of_last_words_that_it_discards(world, tmp_path, caplog, change, end):
+async def test_a_member_that_loses_its_permission_does_not_stay_online(world, tmp_path, change, end):
     house, authority = certified_house(world, tmp_path)
     if change == "expired":
         authority.certify("panel", seconds=30)
@@ -60,7 +60,9 @@ async def test_a_keeper_warns_of_last_words_that_it_discards(world, tmp_path, ca
     panel = await house.node("panel")
     for topic in (TOPIC, "house/panel", "garden/panel"):
         await panel.run(panel.node.last_words(topic, b"offline", always=True))
+    received = await house.follow()
     await house.publish(panel, b"online", keep=True)
+    await retain(await house.node("reader"), b"21", "house/panel")
     if change == "revoked":
         revocations = authority.revoke(house.trust["panel"]["trust"])
         (tmp_path / "keeper" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, revocations))
@@ -73,16 +75,29 @@ async def test_a_keeper_warns_of_last_words_that_it_discards(world, tmp_path, ca
         panel.kill()
     await asyncio.sleep(60)
 
-    warnings = [message for message in caplog.messages if "are discarded" in message]
-    if change == "none":
-        assert warnings == []
-        assert await house.get() == [b"offline"]
-    else:
-        (warning,) = warnings
-        assert repr(TOPIC) in warning
-        assert "'house/panel'" in warning
-        assert "garden" not in warning
-        assert "covey clear" in warning
+    has_last_words = change in ("none", "expired")
+    assert await house.get() == [b"offline"] * has_last_words
+    assert data(received) == [b"online", b"offline" if has_last_words else b""]
+    assert received[-1].deleted != has_last_words
+    reader = await house.node("reader")
+    of_another_node = await reader.run(reader.node.current("house/panel"))
+    assert of_another_node.data == (b"offline" if has_last_words else b"21")
+
+
+@simulated
+async def test_a_member_is_online_again_once_its_certificate_is_renewed(world, tmp_path):
+    house, authority = certified_house(world, tmp_path)
+    authority.certify("panel", seconds=30)
+    await house.keeper()
+    panel, received = await house.node("panel"), await house.follow()
+    await panel.run(panel.node.last_words(TOPIC, b"offline"))
+    await house.publish(panel, b"online", keep=True)
+    await asyncio.sleep(40)
+    assert await house.get() == [b"offline"]
+    await certify(authority, "panel")
+    await asyncio.sleep(30)
+    assert await house.get() == [b"online"]
+    assert data(received) == [b"online", b"offline", b"online"]
 
 
 @simulated

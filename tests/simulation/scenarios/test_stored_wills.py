@@ -73,10 +73,10 @@ async def test_a_keeper_that_has_not_seen_the_author_does_not_hide_its_death(wor
 
 @pytest.mark.usefixtures("short_secret_chain")
 @pytest.mark.parametrize("mode", ["authority", "pinned"])
-@pytest.mark.parametrize(("revoked", "expected"), [("exhibit", b"online"), ("other", b"offline")])
+@pytest.mark.parametrize(("revoked", "expected"), [("exhibit", []), ("other", [b"offline"])])
 @simulated
 async def test_a_returning_keeper_discards_the_last_words_of_a_revoked_member(
-    world, tmp_path, caplog, mode, revoked, expected
+    world, tmp_path, mode, revoked, expected
 ):
     museum = Museum(world, tmp_path / "files")
     museum.folder.mkdir()
@@ -93,8 +93,7 @@ async def test_a_returning_keeper_discards_the_last_words_of_a_revoked_member(
     museum.trust["keeper"] = {"mesh": MESH, **security.credentials("keeper")}
     keeper = await museum.restart("keeper")
     await asyncio.sleep(12)
-    assert data(await keeper.run(keeper.node.get(TOPIC))) == [expected]
-    assert (f"on {TOPIC!r} are discarded" in caplog.text) == (revoked == "exhibit")
+    assert data(await keeper.run(keeper.node.get(TOPIC))) == expected
 
 
 @pytest.mark.parametrize("forgets", [False, True])
