@@ -39,7 +39,11 @@ def store(database, messages, read_until=0):
 
 
 async def read_history(node, database, read_until):
-    messages = await node.get("temp/", since=read_until - OVERLAP, type=float, timeout=None)
+    try:
+        messages = await node.get("temp/", since=read_until - OVERLAP, type=float, timeout=None)
+    except covey.IncompleteResult as error:  # The next read covers this period again.
+        print(error, file=sys.stderr)
+        return read_until
     # Only a keeper's messages show how far the history has been read.
     read_until = max([read_until, *(message.sent for message in messages if message.stored)])
     await asyncio.to_thread(store, database, messages, read_until)

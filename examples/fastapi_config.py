@@ -4,7 +4,7 @@ uvicorn fastapi_config:app --app-dir examples --workers 3
 """
 
 import os
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from fastapi import FastAPI, Request
@@ -22,8 +22,9 @@ def store(message):
 async def lifespan(app):
     async with covey.Node.from_environment(f"web-{os.getpid()}") as node:
         # Without this, a new worker would answer its first requests with an empty configuration.
-        if message := await node.current("lab/config"):
-            store(message)
+        with suppress(covey.IncompleteResult):  # The subscription gets the value of a busy node later.
+            if message := await node.current("lab/config"):
+                store(message)
         async with node.subscribe("lab/config", exact=True, own=True, latest=True).on_message(store):
             yield {"node": node}
 
