@@ -34,8 +34,7 @@ async def read(reader, call, pattern):
     async def attempt():
         try:
             found = await getattr(reader.node, call)(pattern)
-        except TimeoutError as error:
-            assert isinstance(error, IncompleteResult)
+        except IncompleteResult as error:
             return data(error.partial), "incomplete"
         return data(found) if call == "get" else found and found.data
 
@@ -180,11 +179,9 @@ async def test_a_display_that_loses_only_its_writer_follows_the_keeper(world, tm
             await asyncio.sleep(interval)
 
     with world.cut(house.host("display"), [panel.host], protocol=protocol):
-        began = world.now
         writing = asyncio.ensure_future(panel.run(write()))
-        while received[-1].data == b"b" and world.now < began + 60:
-            await asyncio.sleep(0.5)
-        assert world.now < began + 20
+        await asyncio.sleep(20)
+        assert received[-1].data != b"b"
         writing.cancel()
     await asyncio.sleep(20)
     numbers = [int(value) for value in data(received)[2:]]
