@@ -83,6 +83,7 @@ def _start(name: str, baseline: str | None) -> Iterator[Broker]:
         environment = {key: value for key, value in os.environ.items() if not key.startswith("COVEY_")}
         environment["XDG_CONFIG_HOME"] = folder
         environment["COVEY_STATE_DIR"] = folder
+        environment["COVEY_TRUST"] = "open"
         if name == "mosquitto":
             settings = Path(folder, "mosquitto.conf")
             user = "user root\n" if os.getuid() == 0 else ""

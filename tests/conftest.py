@@ -278,6 +278,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     # A membership that one test stores would otherwise apply to the nodes of later tests.
     for variable in ("XDG_CONFIG_HOME", "COVEY_SYSTEM_DIR"):
         os.environ[variable] = str(item.config.stash[_home] / f"config-{next(_test_numbers)}")
+    # The same holds for the default file of an MQTT broker.
+    os.environ["COVEY_STATE_DIR"] = str(item.config.stash[_home] / f"state-{next(_test_numbers)}")
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -148,14 +148,16 @@ class MqttServer:
 
     async def _disconnect_all(self) -> None:
         broker = self.broker
-        for session in broker.sessions:
-            broker.exchange.ingress.release(session)
         broker.sessions.close()
         for connection in list(broker.connections):
             connection.close(SHUTTING_DOWN)
         with suppress(TimeoutError):
             async with timers.timeout(_FLUSH_TIMEOUT):
                 await broker.cluster.flush()
+        if broker.sessions:  # Stored sessions get the messages that are still on their way.
+            await broker.exchange.ingress.synchronize()
+            for session in list(broker.sessions):
+                broker.exchange.ingress.release(session)
         if broker.connections:
             await asyncio.sleep(_LINGER)
         for connection in list(broker.connections):

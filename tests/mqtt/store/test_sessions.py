@@ -149,6 +149,7 @@ async def test_a_session_expires_while_its_broker_is_down(serve, connect, store,
     await leave_session(connect, port, "patient", version=5, expiry=3600)
     await (await connect(port)).ack("meter", b"1")
     await serve.stops[node]()
+    await asyncio.sleep(0.1)
     port, node = await serve(store=store)
     assert not is_resumed(await connect(port, "logger", clean=False))
     assert is_resumed(await connect(port, "patient", clean=False, version=5, expiry=3600))

@@ -164,6 +164,7 @@ class Cluster:
                 self._remove_broker(event.peer.uuid, event.peer.last_seen)
 
     def _add_broker(self, peer: Peer) -> None:
+        self._exchange.mesh.has_met_brokers = True
         other = OtherBroker(peer)
         self.others[peer.uuid] = other
         other.needs_catch_up.set()

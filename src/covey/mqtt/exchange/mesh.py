@@ -36,11 +36,14 @@ class MeshLink:
         accounts: the broker's counters, for messages that the mesh refuses.
 
     Attributes:
+        has_met_brokers: whether messages with QoS 0 need the properties for brokers too, which slow them down. It stays
+            true, because a broker that was cut off gets the messages that it has missed.
         drained: called when `outbox` is no longer congested.
         retained_at: returns the time that brokers have given to the last change of a topic.
     """
 
     def __init__(self, node: Node, accounts: Accounts) -> None:
+        self.has_met_brokers = False
         self.drained: Callable[[], None] = lambda: None
         self.retained_at: Callable[[str], StatementTime] = lambda _topic: StatementTime(time.time())
         self.outbox = Outbox(self._failed, lambda: self.drained())
@@ -82,8 +85,7 @@ class MeshLink:
     async def _publish(self, batch: Batch, *, wait: bool = False, encoding: EncodingName = "any") -> int:
         topic = batch.topic
         payloads = batch.payloads
-        # Even a broker that is alone marks its messages, because one that is cut off gets them when it returns.
-        properties = for_brokers(batch) or None
+        properties = for_brokers(batch) if batch.qos or self.has_met_brokers else to_mesh(batch)
         if len(payloads) > 1:  # Retained messages are never batched.
             return await self._node.publish_many(
                 topic, payloads, wait=wait, encoding=encoding, properties=properties

@@ -711,7 +711,8 @@ class ClientSession:
         positions = {
             delivery.serial: delivery.next for delivery in begun if delivery.serial and delivery.next
         }
-        ends = None if self.ends_at is None else self.ends_at - time.monotonic() + time.time()
+        # Without rounding, each conversion would give another time, which would have to be written.
+        ends = None if self.ends_at is None else round(self.ends_at - time.monotonic() + time.time(), 1)
         # A connected client soon reuses its identifiers. After a crash, its new messages would pass for duplicates.
         received = sorted(self.received) if self.outlet is None else []
         return Progress(ends, received, sent, positions)

@@ -35,8 +35,10 @@ _LOCK_TIMEOUT = 2.0
 """Seconds to wait for a file that is in use, because the previous broker may still be stopping."""
 _MAX_JOURNAL_BYTES = 8 << 20
 """The size to which SQLite's journal shrinks after a large transaction."""
-_DAMAGE = (None, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-"""The error codes that blame the content of a file. Errors in decoding a row have none."""
+_PRIMARY_CODE = 0xFF
+"""The bits of an extended error code that hold its kind."""
+_DAMAGE = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+"""The error codes that blame the content of a file. A row that cannot be decoded counts as corrupt."""
 _ADVICE = "name another file with --store, or run without one with --no-store"
 
 
@@ -175,7 +177,7 @@ class BrokerFile:
         except OSError as error:
             raise ResourceError.of(path, error) from error
         except (sqlite3.Error, ValueError, LookupError, TypeError) as error:
-            code = getattr(error, "sqlite_errorcode", None)
+            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & _PRIMARY_CODE
             if code == sqlite3.SQLITE_BUSY:
                 raise ResourceError(path, "another broker uses it", errno.EBUSY) from error
             kind = _DamagedError if code in _DAMAGE else ResourceError
