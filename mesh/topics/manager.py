@@ -25,6 +25,7 @@ from .confirmations import Confirmations
 from .dates import SAME_TIME, future_begins
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .interest import read_answer, read_interest
+from .lookback import handled_until, note_closed
 from .marks import restored_mark, with_marks
 from .message import TopicMessage
 from .multicast.threshold import Threshold
@@ -51,7 +52,8 @@ _ANSWER = bytes((Kind.ANSWER,))
 _INTEREST = bytes((Kind.INTEREST,))
 _LOOKBACK = 2.0
 """A subscription made within this many seconds of entering also gets messages published up to this long before the node
-entered. Programs that start together thus get each other's first messages, even on a busy machine."""
+entered, but none from before its process. Programs that start together thus get each other's first messages, even on a
+busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect. They connect only once
 they hear that it publishes, so a program that publishes and ends would otherwise reach nobody."""
@@ -207,10 +209,6 @@ class Topics:
             text = f"not all subscribers have the messages after {timeout:g} s: {reason}"
             raise TimeoutError(text) from None
 
-    async def drain(self) -> None:
-        """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
-        await self.publication.drain()
-
     async def drain_callbacks(self) -> None:
         """Close the subscriptions that have callbacks, and wait for those that are running."""
         with_callback = [one for one in self._subscribing.subscriptions if one._callback_task is not None]
@@ -306,10 +304,15 @@ class Topics:
             entered_at = self._host.entered_at()
             subscription.is_node_new = requested_at < entered_at + _LOOKBACK
             if lookback and subscription.is_node_new:
-                subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
+                since = max(entered_at - _LOOKBACK, handled_until(subscription))
+                subscription.lookback = max(0.0, subscription.opened_at - since)
             self._open(subscription)
             if subscription.wants_stored:  # A keeper would only get its own file back.
                 self.publication.stored.open_own(subscription, self._subscribing)
+
+        def stop(subscription: Inbox[Any]) -> None:
+            note_closed(subscription)
+            self._close(subscription)
 
         options: dict[str, Any] = {"exact": exact, "own": own, "kind": kind, "max_age": max_age}
         subscription: Inbox[Any]
@@ -317,11 +320,9 @@ class Topics:
             from .latest import LatestSubscription
 
             is_due = self._subscribing.is_replacement_due
-            subscription = LatestSubscription(
-                pattern, start, self._close, is_replacement_due=is_due, **options
-            )
+            subscription = LatestSubscription(pattern, start, stop, is_replacement_due=is_due, **options)
         else:
-            subscription = Inbox(pattern, start, self._close, **options)
+            subscription = Inbox(pattern, start, stop, **options)
         subscription.is_eager = eager
         self._subscribing.check_limits(subscription)
         return Subscription(subscription)
