@@ -182,17 +182,19 @@ class Bridge:
     # -- from the mesh
 
     async def _forward(self, state: BridgeState, subscription: Inbox[Any]) -> None:
-        counted = 0
+        dropped = 0
+        missed = 0
 
-        def count_overflow() -> None:
-            nonlocal counted
-            lost = subscription.dropped + subscription.missed
-            self._losses.add("the broker is slower than the mesh", count=lost - counted)
-            counted = lost
+        def count_losses() -> None:
+            nonlocal dropped, missed
+            self._losses.add("the broker is slower than the mesh", count=subscription.dropped - dropped)
+            self._losses.add("it fell behind a publisher, or was cut off", count=subscription.missed - missed)
+            dropped = subscription.dropped
+            missed = subscription.missed
 
         try:
             async for message in subscription:
-                count_overflow()
+                count_losses()
                 if self._is_first_copy(subscription, message):
                     with contained("a message for the MQTT broker"):
                         self._accept(state, message)
@@ -201,7 +203,7 @@ class Bridge:
                     self._may_read.clear()
                     await self._may_read.wait()
         finally:
-            count_overflow()
+            count_losses()
             unsent = filter(partial(self._is_first_copy, subscription), subscription.take_all())
             backlog = sum(not message.kept and self._is_outward(state, message) for message in unsent)
             self._losses.add("it stopped with a backlog", count=backlog)
