@@ -60,7 +60,7 @@ async def main(path):
     database.executescript(SCHEMA)
     (read_until,) = database.execute("SELECT sent FROM progress").fetchone()
     # The subscription opens first, and queues what is published while the history is read.
-    async with covey.Node.from_environment() as node, node.subscribe("temp/", type=float) as live:
+    async with covey.Node() as node, node.subscribe("temp/", type=float) as live:
         read_until = await read_history(node, database, read_until)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(store_live(live, database))

@@ -20,7 +20,7 @@ def store(message):
 
 @asynccontextmanager
 async def lifespan(app):
-    async with covey.Node.from_environment(f"web-{os.getpid()}") as node:
+    async with covey.Node(f"web-{os.getpid()}") as node:
         # Without this, a new worker would answer its first requests with an empty configuration.
         with suppress(covey.IncompleteResult):  # The subscription gets the value of a busy node later.
             if message := await node.current("lab/config"):

@@ -51,11 +51,11 @@ def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
         return membership_advice(mesh)  # --mesh was probably forgotten.
     invite = _invite_command(mesh)
     if is_local:
-        remedy = f"to pair accounts or services, run `{invite}`, and then `sudo covey join --system CODE`"
+        remedy = f"pair accounts and services: run `{invite}`, and then `sudo covey join --system CODE`"
     elif is_own:
-        remedy = f"to pair, run `{invite}` there, and the command that it prints here"
+        remedy = f"pair them: run `{invite}` there, and the command that it prints here"
     else:
-        remedy = f"to add a machine, run `{invite}` here, and the command that it prints there"
+        remedy = f"add them: run `{invite}` here, and the command that it prints there"
     return f"{membership_advice(mesh)}; otherwise, {remedy}" if others else remedy
 
 
@@ -174,7 +174,7 @@ class Unpaired:
         parts = []
         if "machine" in nearby and (remedy := pairing_remedy(self._secret, self._mesh)):
             parts.append(f"nodes at {_listed(nearby['machine'])} use another secret or mesh name; {remedy}")
-        elif "account" in nearby and (remedy := pairing_remedy(self._secret, self._mesh, is_local=True)):
+        if "account" in nearby and (remedy := pairing_remedy(self._secret, self._mesh, is_local=True)):
             parts.append(f"nodes on this machine use another secret or mesh name; {remedy}")
         if "open" in nearby and self.is_private:
             parts.append(f"nodes at {_listed(nearby['open'])} are in an open mesh; {_OPEN_REMEDY}")

@@ -20,7 +20,7 @@ from covey.system.processes import running
 from covey.tools.catalog.formats import ansible_groups, ansible_inventory, group_name, instance_fields
 from covey.tools.durations import TimeRange
 from covey.tools.input import found_program
-from covey.tools.nodes import catalog_of, failure_text, incomplete_text, open_node
+from covey.tools.nodes import catalog_of, failure_text, incomplete_text, open_node, unpaired_text
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_daemon, run_interruptible
@@ -157,6 +157,7 @@ def command(
             needs_reasons = omits_reasons if unhealthy else not is_enough
             shortage = ""
             if not is_enough:
+                await unpaired_text(node)  # The other machines need a moment to be heard.
                 shortage = failure_text(node, _shortage(node, wanted, tags, len(usable), count))
             if needs_reasons:
                 _explain(found)
