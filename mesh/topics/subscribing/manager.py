@@ -367,6 +367,9 @@ class SubscriptionManager(Registry):
         self._limit_counts()
         if not has_died:
             self.note_successors(uuid)  # The goodbye may have overtaken its last words.
+            for will in self.wills.of(uuid):
+                if not self.access.may_receive_last_words(connection.peer, will.topic.encode()):
+                    self._discard_will(will)
             self.wills.handle_goodbye(uuid)
             self._ask_keepers(connection.progress, has_seen_end=connection.has_seen_end)
             return

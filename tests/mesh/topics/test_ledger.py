@@ -17,6 +17,7 @@ from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.ledger import Ledger
 from covey.mesh.topics.marks import as_last_words
 from covey.mesh.topics.message import StoredMessage, TopicMessage
+from covey.mesh.topics.properties import KEEP
 from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.stored_frames import as_message
 from tests.mesh.topics.ends import Publisher
@@ -45,6 +46,8 @@ async def connect(reader, peer, publisher):
 class Store:
     """A keeper that serves the messages in a list."""
 
+    _patterns = ()
+
     def __init__(self):
         self.messages = []
 
@@ -54,6 +57,8 @@ class Store:
 
 def stored(publisher, peer, topic):
     published, encoding, _, data = publisher.log.topic(topic).last
+    if publisher.log.topic(topic).kept:
+        encoding |= KEEP
     return StoredMessage(topic, peer.uuid, peer.name, published, published, encoding, data)
 
 
@@ -99,8 +104,9 @@ def test_last_words_replace_a_value_that_another_node_kept_all_along():
 @pytest.mark.parametrize(
     ("stored", "is_admitted"),
     [
-        (message(ROBOT, 2), False),
-        (message(ROBOT, 7), True),
+        (message(ROBOT, 2, keep=True), False),
+        (message(ROBOT, 7, keep=True), True),
+        (message(ROBOT, 7), False),
         (as_last_words(message(ROBOT, 1, sent=9, _died=8.0), message(ROBOT, 2)), False),
         (as_last_words(message(ROBOT, 1, sent=9, _died=4.0), None), False),
         (as_last_words(message(ROBOT, 1, sent=9, _died=8.0), message(ROBOT, 6)), True),
@@ -108,6 +114,7 @@ def test_last_words_replace_a_value_that_another_node_kept_all_along():
     ids=[
         "older",
         "newer",
+        "a newer event",
         "last words of an overlapping run",
         "those of a former run",
         "those of a later run",

@@ -51,7 +51,6 @@ async def test_a_stored_event_is_returned_as_by_get(world, tmp_path):
     house = House(world, tmp_path)
     await house.keeper()
     panel, reader = await house.node("panel"), await house.node("reader")
-    await house.publish(panel, b"closed", keep=True)
     await house.publish(panel, b"open")
     await panel.exit()
     message = await reader.run(reader.node.current(TOPIC))
@@ -60,10 +59,9 @@ async def test_a_stored_event_is_returned_as_by_get(world, tmp_path):
 
 
 @simulated
-async def test_an_incomplete_answer_causes_a_warning(world, tmp_path, caplog):
+async def test_an_incomplete_answer_raises_an_error(world, tmp_path):
     house = House(world, tmp_path)
     panel, reader = await house.node("panel"), await house.node("reader")
     await house.publish(panel, "open", keep=True)
-    with world.cut(reader.host, [panel.host]):
-        assert await current(reader, timeout=0.5) is None
-    assert "allow a longer timeout" in caplog.text
+    with world.cut(reader.host, [panel.host]), pytest.raises(TimeoutError, match="'panel' has not answered"):
+        await current(reader, timeout=0.5)

@@ -191,7 +191,7 @@ async def test_a_part_is_interrupted_in_any_iteration(world, tmp_path, part, is_
 
 
 @simulated
-async def test_get_warns_if_the_node_leaves_before_it_has_all_values(world, caplog):
+async def test_get_fails_if_the_node_leaves_before_it_has_all_values(world):
     visitor, stalled = (await Mesh(world, "link").start(2)).members
     await stalled.run(publish(stalled.node))
     await asyncio.sleep(1)
@@ -199,8 +199,8 @@ async def test_get_warns_if_the_node_leaves_before_it_has_all_values(world, capl
     getting = visitor.run(visitor.node.get("t", timeout=None))
     await asyncio.sleep(0.1)
     await visitor.exit()
-    assert await asyncio.wait_for(getting, 1) == []
-    assert "values may be missing" in caplog.text
+    with pytest.raises(TimeoutError, match="the node has left the mesh"):
+        await asyncio.wait_for(getting, 1)
 
 
 @simulated

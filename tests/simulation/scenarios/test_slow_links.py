@@ -183,12 +183,12 @@ async def test_a_keeper_stores_and_serves_at_a_round_trip_of_two_seconds(world, 
 
 
 @simulated
-async def test_only_the_default_timeout_of_get_follows_the_path(world, caplog):
+async def test_only_the_default_timeout_of_get_follows_the_path(world):
     site = await Site.build(world, "both behind NAT", 2.0)
     await site.running.run(site.running.node.publish("state", "docked", keep=True))
     reader = await site.host.start_node(**site.options)
-    assert await reader.run(reader.node.get("state", timeout=5.0)) == []
-    assert "allow a longer timeout" in caplog.text
+    with pytest.raises(TimeoutError, match="values of 'state' may be missing"):
+        await reader.run(reader.node.get("state", timeout=5.0))
     assert len(await reader.run(reader.node.get("state"))) == 1
 
 

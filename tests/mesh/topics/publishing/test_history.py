@@ -69,6 +69,8 @@ async def test_elsewhere_the_sender_is_the_publisher(loopback, forged):
 class FakeKeeper:
     """Has one value for each of many topics."""
 
+    _patterns = ()
+
     def __init__(self) -> None:
         self.read = 0
 

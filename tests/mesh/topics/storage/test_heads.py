@@ -43,7 +43,7 @@ def test_a_keeper_follows_the_rule_in_any_order_of_arrival(case, is_copy, tmp_pa
 
 @pytest.mark.parametrize("batch_size", [1, 7, 300])
 @pytest.mark.parametrize("seed", range(2))
-def test_a_keeper_serves_the_newest_message_and_the_current_value(seed, batch_size, tmp_path):
+def test_a_keeper_serves_the_current_value_or_else_the_newest_event(seed, batch_size, tmp_path):
     random, messages = Random(seed), []
     for sent in random.sample(range(100, 1000), 150):
         sender = Peer(UUID(int=sent), "node", "")
@@ -58,7 +58,8 @@ def test_a_keeper_serves_the_newest_message_and_the_current_value(seed, batch_si
     for topic in {message.topic for message in messages}:
         values = [replace(message, stored=True) for message in messages if message.topic == topic]
         state = current_of([*filter(is_state, values)])
-        expected = {one.publisher for one in (current_of(values), state) if one is not None}
+        newest = current_of(values) if state is None or state.deleted else state
+        expected = {one.publisher for one in (newest, state) if one is not None}
         assert {message.publisher for message in found if message.topic == topic} == expected
 
 
@@ -98,11 +99,7 @@ def test_a_file_of_version_3_is_migrated_with_its_current_values(tmp_path):
             DROP TABLE old; PRAGMA user_version = 3""")
     with closing(MessageStore(tmp_path / "file", 10**8, None)) as store:
         store_all(store, [value(B, 3, stored=True, shift=10 * SECOND)])  # It was seen, so it stays replaced.
-        assert [(message.topic, message.publisher) for message in served(store)] == [
-            ("t", C),
-            ("t", A),
-            ("u", A),
-        ]
+        assert [(message.topic, message.publisher) for message in served(store)] == [("t", A), ("u", A)]
 
 
 def test_the_current_value_outlasts_a_flood_of_events_on_its_topic(tmp_path):
@@ -110,7 +107,7 @@ def test_the_current_value_outlasts_a_flood_of_events_on_its_topic(tmp_path):
         store_all(store, [value(A, 1, data=b"state"), value(A, 2, keep=False)])
         for sent in range(3, 60):
             store_all(store, [value(B, sent, data=bytes(10_000), keep=False)])
-        assert [(message.sent, message.keep) for message in served(store)] == [(59, False), (1, True)]
+        assert [(message.sent, message.keep) for message in served(store)] == [(1, True)]
 
 
 def test_no_deleted_value_returns_when_its_deletion_is_evicted(tmp_path):

@@ -12,7 +12,7 @@ from uuid import UUID
 
 import pytest
 
-from covey.errors import ResourceError
+from covey.errors import IncompleteResult, ResourceError
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 
 pytestmark = pytest.mark.integration
@@ -44,7 +44,7 @@ async def test_stored_messages_arrive_in_order_and_once(enter: Factory, tmp_path
 
 
 async def test_a_timeout_holds_while_a_keeper_sends(
-    enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await asyncio.to_thread(fill, tmp_path / "a.db", range(1, 9))
     keeping, reader = await enter("keeping"), await enter("reader")
@@ -56,14 +56,15 @@ async def test_a_timeout_holds_while_a_keeper_sends(
     monkeypatch.setattr(MessageStore, "history", endless)
     async with keeping.keeper("", tmp_path / "a.db"):
         for timeout in (0.5, 2, 8, 30):  # On a busy machine, a short one ends before the keeper has begun.
-            if found := await reader.get("t/", since=1, timeout=timeout):
+            with pytest.raises(IncompleteResult) as raised:
+                await reader.get("t/", since=1, timeout=timeout)
+            if found := raised.value.partial:
                 break
         assert [message.published for message in found] == [*range(1, 9)]
-        assert f"8 values came within {timeout} s" in caplog.text
 
 
 async def test_a_keeper_that_cannot_read_its_file_says_so(
-    enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_arguments: object) -> None:
         raise ResourceError("a.db", "disk I/O error")
@@ -71,5 +72,5 @@ async def test_a_keeper_that_cannot_read_its_file_says_so(
     keeping, reader = await enter("keeping"), await enter("reader")
     async with keeping.keeper("", tmp_path / "a.db"), asyncio.timeout(60):
         monkeypatch.setattr(MessageStore, "history", fail)
-        assert await reader.get("t/", since=1, timeout=None) == []
-        assert "a keeper could not read all" in caplog.text
+        with pytest.raises(IncompleteResult, match="a keeper could not read all"):
+            await reader.get("t/", since=1, timeout=None)
