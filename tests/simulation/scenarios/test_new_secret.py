@@ -2,11 +2,14 @@
 
 import asyncio
 import os
+import shutil
 from itertools import pairwise
 
 import pytest
 
+from covey.security.curve.keys import CurveKeys
 from covey.security.secret import Secret
+from covey.security.trust.pinned import Pinned
 from tests.simulation import simulated
 from tests.simulation.meshes import Mesh, names
 
@@ -137,3 +140,29 @@ async def test_nodes_that_share_a_secret_object_all_follow_its_file(world, tmp_p
     await asyncio.sleep(4)
     assert not any(removed.name in names(member) for member in staying)
     await mesh.talk(staying)
+
+
+@simulated
+async def test_running_nodes_that_pin_each_other_meet_through_a_seed(world, tmp_path):
+    def pin(name, *others):
+        (tmp_path / name).mkdir(exist_ok=True)
+        for other in others:
+            shutil.copy(tmp_path / f"{other}.key", tmp_path / name)
+
+    def trust(name):
+        return Pinned(tmp_path / name, CurveKeys.load(tmp_path / f"{name}.key"))
+
+    for name in ("seed", "known", "new"):
+        CurveKeys.generate().save(tmp_path / f"{name}.key")
+    pin("seed", "known")
+    pin("known", "seed")
+    pin("new")
+    mesh = Mesh(world, "routed")
+    await mesh.start_seed(mesh.seed_hosts[0], trust=trust("seed"))
+    for name in ("known", "new"):
+        await mesh.add(trust=trust(name))
+    await asyncio.sleep(8)
+    pin("seed", "new")
+    pin("known", "new")
+    pin("new", "seed", "known")
+    await mesh.heals(5)
