@@ -550,6 +550,17 @@ class Topics:
         self.publication.handle_exited(uuid, has_died=False)
         self._subscribing.peer_exited(uuid, at_once=True, has_died=has_expired, last_seen=time.time())
 
+    def peer_locked_out(self, uuid: UUID) -> None:
+        """Stop exchanging messages with a peer that may lack the new secret, and discard its last words.
+
+        It may return with that secret, so both directions catch up and count their losses as after an outage.
+        """
+        self.publication.handle_exited(uuid, has_died=True)
+        self._subscribing.wills.remove(uuid)
+        self._subscribing.peer_exited(uuid, at_once=True, has_died=True)
+        for subscription in self._subscribing.subscriptions:
+            subscription.ledger.publisher_expelled(uuid)
+
     def interrupt_peer(self, uuid: UUID) -> None:
         """Break the connection to a publisher. The next one resumes where it has ended."""
         self._subscribing.interrupt_peer(uuid)
