@@ -456,6 +456,12 @@ def loopback() -> str:
 
 
 @pytest.fixture
+def open_mesh(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make nodes without credentials open, also in child processes: to read packets, or to meet plain clients."""
+    monkeypatch.setenv("COVEY_TRUST", "open")
+
+
+@pytest.fixture
 def unused_tcp_port() -> int:
     """Replace pytest-asyncio's fixture, whose port the kernel may assign again."""
     return free_port()

@@ -21,6 +21,8 @@ from tests.ports import free_port
 from tests.tools.cli import covey_command, covey_environment
 from tests.waiting import TIMEOUT, until
 
+pytestmark = pytest.mark.usefixtures("open_mesh")
+
 SIZE = 12_000_000
 SCRIPT = f"touch started; until [ -e released ]; do sleep 0.02; done; head -c {SIZE} /dev/zero"
 PRELUDE = f"""

@@ -11,7 +11,7 @@ from tests.conftest import LanFactory
 from tests.interop.conftest import LibzmqFactory, PyreFactory
 from tests.mesh.remote import RemoteNode
 
-pytestmark = [pytest.mark.interop, pytest.mark.lan]
+pytestmark = [pytest.mark.interop, pytest.mark.lan, pytest.mark.usefixtures("open_mesh")]
 
 CoveyFactory = Callable[..., Awaitable[RemoteNode]]
 

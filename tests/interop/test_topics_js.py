@@ -15,6 +15,8 @@ from covey.mesh import Node
 from covey.mesh.values.codec import Encoding, decode_value
 from tests.conftest import missing
 
+pytestmark = pytest.mark.usefixtures("open_mesh")
+
 MODULES = Path(__file__).parents[2] / "build/js/node_modules"
 
 

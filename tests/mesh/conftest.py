@@ -39,9 +39,11 @@ def unhurried(timings: dict[str, float]) -> None:
 
 @pytest.fixture
 async def enter(
-    loopback: str, secret: Secret | None, timings: dict[str, float]
+    request: pytest.FixtureRequest, loopback: str, secret: Secret | None, timings: dict[str, float]
 ) -> AsyncIterator[Callable[..., Any]]:
     """Start nodes of one mesh on loopback; they are stopped in reverse order."""
+    if secret is None:
+        request.getfixturevalue("open_mesh")
     async with AsyncExitStack() as stack:
 
         async def enter_one(name: str, **options: Any) -> Node:

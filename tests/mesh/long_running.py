@@ -19,9 +19,9 @@ PEER = """
 import asyncio, sys, covey
 
 async def main():
-    secret = covey.Secret.load(sys.argv[2]) if sys.argv[2] else None
+    trust = covey.Secret.load(sys.argv[2]) if sys.argv[2] else "open"
     async with (
-        covey.Node(sys.argv[1], mesh="lab", secret=secret, interface="lo") as node,
+        covey.Node(sys.argv[1], mesh="lab", trust=trust, interface="lo") as node,
         node.serve("echo " + node.name, lambda call: call.data),
         node.subscribe("question") as questions,
     ):
@@ -80,7 +80,7 @@ async def talk(node: covey.Node, name: str) -> None:
 
 
 async def main(mode: str, path: str) -> None:
-    secret = covey.Secret.load(path) if path else None
+    trust = covey.Secret.load(path) if path else "open"
     peers: dict[str, subprocess.Popen[bytes]] = {}
     files = NoFiles()
 
@@ -88,7 +88,7 @@ async def main(mode: str, path: str) -> None:
         peers[name] = subprocess.Popen([sys.executable, "-c", PEER, name, path], stdin=subprocess.DEVNULL)
 
     try:
-        async with covey.Node("survivor", mesh="lab", secret=secret, interface="lo") as node:
+        async with covey.Node("survivor", mesh="lab", trust=trust, interface="lo") as node:
             events = node.events()
             await node._running._load()
             start("first")

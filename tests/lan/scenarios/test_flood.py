@@ -28,6 +28,8 @@ async def test_members_stay_together_in_a_flood_and_one_more_joins(
     if mode == "secret":
         Secret.generate().save(tmp_path / "secret")
         words.append(f"secret={tmp_path / 'secret'}")
+    else:
+        words.append("trust=open")
     seen = await flood(lan(3), words, 100_000, 2.5, addresses=addresses)
     # A member on a starved machine is rightly evasive.
     assert [event for event in seen["anomalies"] if " Evasive " not in event] == []

@@ -16,7 +16,7 @@ from tests.mesh.conftest import RemoteFactory, remote
 __all__ = ["remote"]
 
 
-pytestmark = [pytest.mark.lan, pytest.mark.interop]
+pytestmark = [pytest.mark.lan, pytest.mark.interop, pytest.mark.usefixtures("open_mesh")]
 
 PROGRAM = str(Path(__file__).parents[2] / "discovery" / "programs" / "zyre_node.py")
 

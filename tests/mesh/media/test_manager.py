@@ -123,8 +123,8 @@ def node(**options: object) -> Node:
 @pytest.mark.parametrize("secret", [None, Secret.generate()], ids=["open", "secret"])
 async def test_contacting_one_member_introduces_the_others(secret: Secret | None) -> None:
     async with (
-        node(name="a", secret=secret, discover="beacon", gossip_bind="tcp://127.0.0.1:5691") as a,
-        node(name="late", secret=secret, discover=()) as late,
+        node(name="a", trust=secret or "open", discover="beacon", gossip_bind="tcp://127.0.0.1:5691") as a,
+        node(name="late", trust=secret or "open", discover=()) as late,
     ):
         assert a.peers() == late.peers() == ()
         await late.connect("tcp://127.0.0.1:5691")

@@ -36,7 +36,7 @@ def membership(mode: str, folder: Path) -> dict[str, list[str]]:
             for name in NAMES:
                 ca.member(name)
             return {name: [f"authority={folder / name}"] for name in NAMES}
-    return {name: ["mesh=lab"] for name in NAMES}
+    return {name: ["mesh=lab", "trust=open"] for name in NAMES}
 
 
 @pytest.mark.parametrize("mode", ["open", "secret", "pinned", "authority"])

@@ -499,6 +499,7 @@ async def test_traffic_returns_from_a_cable_that_begins_to_lose_full_packets(wor
 @pytest.mark.parametrize("kind", ["topics", "whispers"])
 @pytest.mark.parametrize(("marker", "words"), [(b"", "set the same MTU"), (b"    7", "keep stalling")])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_live_peer_whose_connections_stall_causes_one_warning(world, caplog, kind, marker, words):
     mesh, link = Mesh(world, "link"), world.link()
     for name in ("one", "other"):

@@ -58,6 +58,7 @@ async def test_a_subscription_can_open_at_any_stage_of_connecting(world, offset)
     [*product(["busy subscriber", "clock set back"], [0, 0.3, -3, 3600]), ("outage", 0)],
 )
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_subscription_can_open_while_the_first_clock_sample_is_missing(world, fault, offset):
     subscriber = await start_pair(world, offset)
     sent = watch_hellos(world)

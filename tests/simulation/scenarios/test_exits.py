@@ -409,6 +409,7 @@ async def test_a_goodbye_through_the_seed_outlasts_a_retransmission(world):
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_goodbye_counts_although_it_is_retransmitted_after_the_port_has_closed(world):
     mesh = await Mesh(world, "link").start(2)
     leaver = mesh.members[1]
@@ -469,6 +470,7 @@ async def test_a_seed_reports_a_member_whose_heir_it_meets_first(world):
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_mailbox_closes_a_connection_whose_peer_vanishes_with_the_end_of_the_handshake(world):
     observer, victim = (await Mesh(world, "link").start(2)).members
     port = observer.node._running.ports.port
@@ -612,6 +614,7 @@ async def test_a_queue_during_a_handshake_does_not_delay_a_later_exit(world):
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_retransmission_does_not_revive_a_peer_whose_port_is_closed(world):
     mesh = await Mesh(world, "link").start(2)
     observer, victim = mesh.members

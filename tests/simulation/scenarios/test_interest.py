@@ -701,6 +701,7 @@ async def test_a_deletion_reaches_a_keeper_that_was_away(world, tmp_path):
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_an_open_mesh_broadcasts_neither_topics_nor_patterns(world):
     packets = world.capture()
     await mesh(world, 3, trust="open")
@@ -781,6 +782,7 @@ async def test_a_node_without_beacons_neither_broadcasts_nor_answers_on_other_in
 
 @pytest.mark.parametrize("request_after", [2.5, 4.8, 5.8])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_request_on_a_dead_connection_does_not_delay_messages_beyond_ten_seconds(
     world, request_after
 ):
@@ -973,6 +975,7 @@ async def test_a_new_node_gets_recent_events_without_a_search_of_replaced_values
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_reply_repeats_the_interest_that_was_lost_with_the_proof_of_presence(world):
     (member,) = await mesh(world, 1)
     host = neighbour(world, member, "new")

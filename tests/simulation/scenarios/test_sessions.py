@@ -36,6 +36,7 @@ async def test_a_member_could_not_connect_back_for_a_while(world, tmp_path, seco
 
 @pytest.mark.usefixtures("own_timeouts_only")
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_member_that_dropped_a_peer_before_it_could_answer_learns_the_services_again(world):
     mesh = Mesh(world, "link", relay=False)
     patient, hasty = await mesh.add(evasive=30, expired=60), await mesh.add()
