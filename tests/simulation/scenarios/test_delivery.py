@@ -22,6 +22,9 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
+LONG_OUTAGE = 200
+"""Seconds of an outage that is not replayed in full."""
+
 
 async def start_slow_subscriber(world, lan):
     """Start a node that makes each publisher of a burst use all its time for closing."""
@@ -100,7 +103,7 @@ class Pair:
 
 
 @pytest.mark.parametrize(("subscriptions", "received"), [(1, 1), (2, 10)])
-@pytest.mark.parametrize(("outage", "is_replayed"), [(12, True), (80, False)])
+@pytest.mark.parametrize(("outage", "is_replayed"), [(12, True), (LONG_OUTAGE, False)])
 @simulated
 async def test_an_outage_in_the_first_catch_up_is_replayed_or_counted(
     world, subscriptions, received, outage, is_replayed
@@ -118,7 +121,7 @@ async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello
     pair = await Pair.start(world)
     pair.subscribe()
     await asyncio.sleep(3)
-    await pair.outage(80)
+    await pair.outage(LONG_OUTAGE)
     cut = []
 
     def truncate_after_hello(packet):
@@ -180,7 +183,7 @@ async def test_the_late_hello_of_a_replaced_connection_does_not_take_the_session
         pair.subscriber.node._running.topics._subscribing.reconnect_peer, pair.publisher.node.uuid
     )
     await asyncio.sleep(2.9)
-    await pair.outage(80)
+    await pair.outage(LONG_OUTAGE)
     assert await pair.check() > 0
 
 
@@ -212,7 +215,7 @@ async def test_messages_dropped_before_another_subscription_do_not_hide_later_lo
         await pair.subscriber.enter(pair.subscriber.node.subscribe("other"))
         await asyncio.sleep(12)
         dropped = await pair.check()
-        await pair.outage(80)
+        await pair.outage(LONG_OUTAGE)
         assert await pair.check() > dropped
 
 
@@ -227,7 +230,7 @@ async def test_messages_dropped_before_a_subscription_began_are_not_its_loss(wor
         assert late.missed == 0
 
 
-@pytest.mark.parametrize(("outage", "is_replayed"), [(15, True), (80, False)])
+@pytest.mark.parametrize(("outage", "is_replayed"), [(15, True), (LONG_OUTAGE, False)])
 @simulated
 async def test_a_gap_in_a_feed_does_not_count_twice_when_its_publisher_returns(world, outage, is_replayed):
     pair = await Pair.start(world, size=3000, interval=5, multicast=True)
@@ -558,7 +561,7 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world
 
     await asyncio.sleep(4)
     await publisher.run(publish(publisher.node))
-    await publisher.exit()
+    await publisher.fail()
     await asyncio.sleep(20)
     for subscription, received in streams.items():
         assert [(one.value, one.missed) for one in received if one.topic == "status"] == [(words, 1)]
@@ -587,7 +590,7 @@ async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, fram
     await robot.run(robot.node.last_words("robot/status", "offline", always=True))
     await asyncio.sleep(5)
     await robot.run(work(robot.node))
-    await robot.exit()
+    await robot.fail()
     await asyncio.sleep(60)
     assert [[one.value for one in received].count("offline") for received in (plain, latest)] == [1, 1]
     assert len(plain) + everything.missed == frames + 3
@@ -664,7 +667,7 @@ async def test_a_late_catch_up_ends_with_last_words_and_their_count_or_with_a_wa
     world.drop(lambda packet, to: to is subscriber.host and packet.protocol is TCP and world.now > cut_at)
     await publisher.run(publisher.node.publish("status", "busy"))
     await publisher.run(publish_burst(publisher.node))
-    await publisher.exit()
+    await publisher.fail()
     await asyncio.sleep(30)
     assert [one.value for one in early if one.topic == "status"] == ["busy", "offline"]
     assert ("an unknown number" in caplog.text) == is_cut_off
@@ -710,7 +713,7 @@ async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplo
     if is_killed:
         publisher.kill()
     else:
-        await publisher.exit()
+        await publisher.fail()
     assert 0 < len(await values) < 300
     assert (
         "get('state/'): values may be missing, because these peers exited while answering: 'p'" in caplog.text
@@ -746,7 +749,7 @@ async def test_a_get_warns_of_a_publisher_that_exits_during_its_first_value(
     elif how == "unplugged":
         publisher.host.unplug()
     else:
-        await publisher.exit()
+        await publisher.fail()
     assert await values == []
     assert ("exited while answering: 'p'" in caplog.text) == warns
 
@@ -798,7 +801,7 @@ async def test_a_truncated_catch_up_is_not_counted_as_a_loss_of_another_subscrip
     await listen(subscriber, "map")
     await asyncio.sleep(0.1)
     world.drop(lambda packet, to: to is subscriber.host and bytes(100) in packet.data)
-    await publisher.exit()
+    await publisher.fail()
     await asyncio.sleep(30)
     assert "an unknown number" in caplog.text
     assert other.missed == 0
@@ -822,7 +825,7 @@ async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everythi
     await publisher.run(publisher.node.publish("status", 1))
     await asyncio.sleep(0.6)
     await publisher.run(publish_burst(publisher.node))
-    await publisher.exit()
+    await publisher.fail()
     await asyncio.sleep(15)
     warnings = [record for record in caplog.records if "an unknown number" in record.message]
     assert len(received) + len(warnings) == 2
@@ -855,7 +858,7 @@ async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_pub
     await asyncio.sleep(start)
     subscriber.block(1.5)
     await publisher.run(publish())
-    await publisher.exit()
+    await publisher.fail()
     await asyncio.sleep(10)
     assert len(received) + subscription.missed == 3000
 

@@ -98,6 +98,11 @@ class Process:
             await asyncio.wait([self.task])
         self.kill()
 
+    async def fail(self):
+        """End in order after an exception, so that its node does not wait for backlogs."""
+        await self.run(self.node.__aexit__(RuntimeError, RuntimeError(), None))
+        await self.exit()
+
     def kill(self):
         """End the process as SIGKILL does: the kernel closes its sockets, and none of its code runs again."""
         self.is_dead = True
