@@ -11,7 +11,7 @@ import threading
 
 import covey
 
-OVERLAP = 60  # seconds; the messages of different publishers can arrive out of order
+OVERLAP = 180  # seconds; after an outage, a publisher's messages can reach the keeper this late
 INTERVAL = 10  # seconds between reads of the history
 SCHEMA = """
     CREATE TABLE IF NOT EXISTS readings (id PRIMARY KEY, sent, topic, value);

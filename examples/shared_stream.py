@@ -27,8 +27,7 @@ async def main(role):
             async with node.serve("store", store):
                 await node.forever()
         else:
-            # With lookback, a quick restart would store the last readings again.
-            async with node.subscribe("temp/", lookback=False) as readings:
+            async with node.subscribe("temp/") as readings:
                 async for result in node.map("store", jobs(readings)):
                     if result.error is not None:
                         print("perhaps not stored:", *result.job, result.error, flush=True)

@@ -11,11 +11,11 @@
 | count | soon after healing, those counters also include the losses that no later message shows | topics |
 | delivery | soon after healing, subscriptions and `get` have the newest values, and every current kept value | topics |
 | waiting | no message with `wait=True` is lost while both nodes are peers, except to `latest` or `max_age` | topics |
-| ending | the last burst of a publisher that leaves is delivered, or without `wait=True` counted as missed | topics |
+| ending | a publisher's last burst is delivered; after a failure or a full queue, it may count as missed | topics |
 | readings | a short program with `wait=True` reaches every running subscriber, or logs a warning | topics |
 | new topics | `publish` counts every subscriber, and the first message and last words reach it | topics |
 | interest | in a large mesh, no subscriber stays connected to a publisher without a matching topic | topics |
-| replay | nothing is missed in an outage that the publisher's history covers | topics |
+| replay | nothing is missed in an outage of up to two minutes | topics |
 | keepers | a keeper serves the kept values of departed publishers | keepers |
 | last words | last words arrive once, and only if a node was lost, has failed, or has left after `always` | topics |
 | whispers | whispers and shouts keep their order, and whispers have gaps only across an exit | liveness |
@@ -51,6 +51,9 @@ from covey.mesh.peers.departures import FINAL_REASONS
 from .layouts import KEY_POLL_INTERVAL
 from .leaks import leftovers, references_to, retried_attempts
 from .streams import SHARED_TOPIC, number_of
+
+_FITS_EVERY_QUEUE = 20
+"""A burst of this many messages overflows no queue, even with tight limits."""
 
 
 class Invariants:
@@ -544,7 +547,8 @@ class Invariants:
                     continue
                 sent = len(other.published.get(topic, ()))
                 received = stream.received[other, topic]
-                if other.waits_at_end and received != sent:
+                is_owed = other.waits_at_end or (other.has_ended_normally and sent <= _FITS_EVERY_QUEUE)
+                if is_owed and received != sent:
                     self._fail("ending", f"{stream} has {received} of the last {sent} of {other.name}")
                 if not other.has_lost_output:  # "Its machine fails while the kernel still holds them."
                     lacking += sent - received

@@ -66,6 +66,7 @@ class Run:
         has_lost_output: whether its machine failed with data that it had sent, even after it had left.
         has_missed_revocation: whether it has started with an outdated revocation list.
         waits_at_end: whether it has published its last burst with `wait=True`.
+        has_ended_normally: whether its program has left without an exception.
         published: by topic, the time and size of each message; the index is the message's number.
         waited, kept: by topic, the numbers of the messages with `wait=True`, and that of the current kept value.
         unnumbered_topics: the other topics that it has used.
@@ -102,6 +103,7 @@ class Run:
         self.died_at = inf
         self.is_keeper = False
         self.waits_at_end = False
+        self.has_ended_normally = False
         self.has_missed_revocation = self.scenario.security.is_outdated(member.name)
         self.published = defaultdict(list)
         self.waited = defaultdict(set)
@@ -190,6 +192,7 @@ class Run:
             self.connected_at_end = {one.uuid for one in records if one.connection.state.value == "up"}
         if fails or self.always_has_last_words:
             self.died_at = self.left_at
+        self.has_ended_normally = not fails
         self._ending.set_result(fails)
         self.scenario.signal("goodbye", self)
         await asyncio.wait([self.process.task], timeout=self.scenario.invariants.LEAVING_TIME)
