@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from itertools import chain, islice
@@ -78,6 +78,9 @@ needs a good part of that."""
 _LINGER = 0.25
 """Seconds that closing may take to send the last messages to a peer that exited. It may still be reading, but is
 probably gone, so this is short."""
+_MAX_RESTARTS = 3
+"""How often a connection may break while a node leaves, before its traffic no longer counts as progress. Each new one
+may repeat the same messages."""
 _FIRST_PAUSE = 0.001
 _MAX_PAUSE = 0.05
 """Seconds between the checks of a backlog, which double from the first. The kernel has no event for its progress."""
@@ -655,19 +658,25 @@ class OutgoingConnections:
         """Return the peers for which whispers or shouts have piled up."""
         return [uuid for uuid, connection in self._connections.items() if connection.has_backlog]
 
-    async def drain_backlogs(self, stall_timeout: float) -> None:
-        """Wait until the whispers and shouts that have piled up are delivered, or make no progress for some seconds."""
+    async def drain_backlogs(self, stall_timeout: float, is_in_relay: Callable[[UUID], bool]) -> None:
+        """Wait until the whispers and shouts that have piled up are delivered, or make no progress for some seconds.
+
+        Args:
+            is_in_relay: returns whether a relay may still hold messages for a peer.
+        """
         clock = asyncio.get_running_loop().time
         backlogs = [self._connections[uuid] for uuid in self.with_backlog()]
         delivered = {connection: connection.delivered for connection in backlogs}
+        restarts = Counter[OutgoingConnection]()
         deadline = clock() + stall_timeout
         pause = _FIRST_PAUSE
         while delivered and clock() < deadline:
             await asyncio.sleep(pause)
             pause = min(2 * pause, _MAX_PAUSE)
             earlier = delivered
-            delivered = {one: one.delivered for one in earlier if one.is_delivering}
-            if any(size > earlier[one] for one, size in delivered.items()):
+            delivered = {one: one.delivered for one in earlier if one.is_delivering or is_in_relay(one.uuid)}
+            restarts.update(one for one, size in delivered.items() if size < earlier[one])
+            if any(size > earlier[one] and restarts[one] <= _MAX_RESTARTS for one, size in delivered.items()):
                 deadline = clock() + stall_timeout
 
     async def close(self, linger: float = _LINGER) -> None:

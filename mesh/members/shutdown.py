@@ -159,7 +159,7 @@ class Shutdown:
             await publication.drain()
             stall_timeout = _BACKLOG_STALL + timeouts.STALL.at(_slowest(connections, connections.table.peers))
             await publication.drain_backlogs(stall_timeout)
-            await connections.outgoing.drain_backlogs(stall_timeout)
+            await _drain_whispers(connections, stall_timeout)
         finally:
             report.cancel()
 
@@ -276,6 +276,19 @@ class Shutdown:
                 "peers that subscribe to topics did not connect in time, and miss the last messages: %s",
                 ", ".join(map(repr, self.missed + others)),
             )
+
+
+async def _drain_whispers(connections: Connections, stall_timeout: float) -> None:
+    """Wait for the backlogs of whispers and shouts. A peer reads them only briefly after the goodbye."""
+    peers = connections.table.peers
+    relayed = [
+        uuid for uuid in connections.outgoing.with_backlog() if uuid in peers and peers[uuid].path.is_indirect
+    ]
+    has_read = {uuid: connections.core.ping(uuid) for uuid in relayed}
+    connections.process_actions()
+    await connections.outgoing.drain_backlogs(
+        stall_timeout, lambda uuid: uuid in has_read and not has_read[uuid]()
+    )
 
 
 def _report_backlogs(connections: Connections) -> None:
