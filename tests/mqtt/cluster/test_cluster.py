@@ -432,7 +432,7 @@ async def retain(client, topic, payload):
 async def test_a_value_cleared_during_a_partition_does_not_come_back(lan, connect):
     here, there = hosts = lan(hosts=2).hosts
     for host in hosts:
-        await host.start([sys.executable, "-m", "covey", "mqtt"])
+        await host.start([sys.executable, "-m", "covey", "mqtt", "--trust", "open"])
     client = await reach(here, connect, "boss")
     await retain(client, "lamp/1", b"on")
     await retain(client, "lamp/2", b"on")
@@ -458,7 +458,7 @@ async def states(client):
 @pytest.mark.lan
 async def test_a_device_moves_between_brokers_that_are_killed(lan, connect):
     host = lan(hosts=1).hosts[0]
-    command = [sys.executable, "-m", "covey", "mqtt", "--port"]
+    command = [sys.executable, "-m", "covey", "mqtt", "--trust", "open", "--port"]
     ports = (1883, 1884)
     brokers = {port: await host.start([*command, str(port)]) for port in ports}
     will = ("lamp/1", b"offline", 1, True)
@@ -485,7 +485,7 @@ async def test_a_device_moves_between_brokers_that_are_killed(lan, connect):
 async def test_a_device_behind_a_cut_cable_is_online_again_when_it_is_repaired(lan, connect):
     here, there = hosts = lan(hosts=2).hosts
     for host in hosts:
-        await host.start([sys.executable, "-m", "covey", "mqtt"])
+        await host.start([sys.executable, "-m", "covey", "mqtt", "--trust", "open"])
     device = await reach(here, connect, "device", will=("lamp/1", b"offline", 1, True))
     await retain(device, "lamp/1", b"online")
     await retains(there, connect, {"lamp/1"})

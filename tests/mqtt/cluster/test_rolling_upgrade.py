@@ -16,7 +16,7 @@ class Machine:
         self.name = host.name
 
     async def start(self, source):
-        command = [sys.executable, "-m", "covey", "mqtt", "--mesh", "lab"]
+        command = [sys.executable, "-m", "covey", "mqtt", "--trust", "open", "--mesh", "lab"]
         self.broker = await self.host.start(command, env=variables_for(source))
         self.member = await start_member(self.host, self.name, source)
         await self.member.serve(f"name/{self.name}")
