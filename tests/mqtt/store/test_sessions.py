@@ -177,7 +177,7 @@ LAMPS = Patterns(("lamp/**",))
         (SECRET, SECRET, ["door/1", "lamp/1"]),
         (SECRET, passwords(Secret.generate()), None),
         (SECRET, OPEN, None),
-        (OPEN, SECRET, None),
+        (OPEN, SECRET, ["door/1", "lamp/1"]),
         (GUEST, GUEST, ["door/1", "lamp/1"]),
         (GUEST, guests(Permissions(subscribe=LAMPS)), ["lamp/1"]),
         (GUEST, guests(None), None),

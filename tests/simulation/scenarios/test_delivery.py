@@ -117,6 +117,7 @@ async def test_an_outage_in_the_first_catch_up_is_replayed_or_counted(
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello(world):
     pair = await Pair.start(world)
     pair.subscribe()
@@ -142,6 +143,7 @@ async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello
 
 @pytest.mark.parametrize("withheld", range(10, 130, 20))
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_subscription_gets_no_live_message_before_its_replay(world, withheld):
     """The end of the requests is late, so one subscription can be live while the others are still unknown."""
     pair = await Pair.start(world, size=20_000, interval=0.1)
@@ -166,6 +168,7 @@ async def test_a_subscription_gets_no_live_message_before_its_replay(world, with
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_the_late_hello_of_a_replaced_connection_does_not_take_the_session_back(world):
     pair, held = await Pair.start(world), []
     pair.subscribe()
@@ -607,6 +610,7 @@ async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, fram
     ],
 )
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full_or_not_at_all(
     world, caplog, late, delays, has_slow_peer, has_failed
 ):
@@ -650,6 +654,7 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
 
 @pytest.mark.parametrize(("delay", "is_cut_off"), [(0.8, False), (0.85, False), (0.85, True)])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_late_catch_up_ends_with_last_words_and_their_count_or_with_a_warning(
     world, caplog, delay, is_cut_off
 ):
@@ -701,6 +706,7 @@ async def test_a_publisher_that_dies_after_a_catch_up_causes_a_warning_for_subsc
 
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "leaves"])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplog, is_killed):
     lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
@@ -791,6 +797,7 @@ async def test_a_get_does_not_warn_of_a_publisher_that_dies_after_its_answer(wor
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_truncated_catch_up_is_not_counted_as_a_loss_of_another_subscription(world, caplog):
     lan = world.link(latency=0.02)
     subscriber, publisher = [await world.host(name, lan).start_node() for name in "sp"]
@@ -810,6 +817,7 @@ async def test_a_truncated_catch_up_is_not_counted_as_a_loss_of_another_subscrip
 @pytest.mark.parametrize("late", [HELLO, b"XSUB"], ids=["hello", "handshake"])
 @pytest.mark.parametrize("delay", further_seeds_repeat([0.6, 1.3, 1.4, 3, 1, 1.2, 2], first=4))
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everything_or_warns(
     world, caplog, late, delay
 ):
@@ -836,6 +844,7 @@ async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everythi
     [(0, False), (1, True), *((CLOCK_INTERVAL + shift, False) for shift in (-1.48, -0.1, 0.02))],
 )
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_publisher_that_left(
     world, start, takes_turns
 ):

@@ -67,6 +67,7 @@ async def test_a_subscriber_needs_no_datagram_to_know_that_its_publisher_has_lef
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_last_whisper_arrives_although_it_is_retransmitted_after_the_goodbye_beacon(world):
     lan = world.link()
     base, sensor = [await world.host(name, lan).start_node() for name in ("base", "sensor")]

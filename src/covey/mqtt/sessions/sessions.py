@@ -140,7 +140,8 @@ class Sessions:
         self, request: ConnectRequest, client: str, guest: Guest, moved: ClientSession | None
     ) -> ClientSession | None:
         """Return the client's session at this broker, without its connection; end it instead if it cannot continue."""
-        session = self._by_key.get(session_key(guest, client))
+        key = session_key(guest, client)
+        session = self._by_key.get(key) or self._claim_anonymous(client, key)
         if session is None:
             return None
         if session.guest.permissions != guest.permissions:
@@ -154,6 +155,14 @@ class Sessions:
         if not continues or is_outdated:
             self.end(session)
             return None
+        return session
+
+    def _claim_anonymous(self, client: str, key: str) -> ClientSession | None:
+        """Give a session that was stored while the mesh was open to its client, which now has a password."""
+        session = self._by_key.pop(session_key(Guest(""), client), None)
+        if session is not None:
+            session.key = key
+            self._by_key[key] = session
         return session
 
     def _register(self, session: ClientSession) -> None:
