@@ -351,7 +351,13 @@ class Connections:
     def _key_watch(self) -> KeyWatch:
         from .key_watch import KeyWatch
 
-        return KeyWatch(self)
+        def disconnect(pipe: Pipe, reason: str) -> None:
+            if pipe.leaving:
+                self.forget(pipe, reason)
+            else:
+                self.refuse(pipe, reason)
+
+        return KeyWatch(self.tasks.spawn, disconnect)
 
     def attach(self, pipe: Pipe) -> None:
         """Make a pipe available to the socket."""

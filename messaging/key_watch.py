@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from .authenticators import CertificateDirectory
 
 if TYPE_CHECKING:
-    from .connections import Connections
+    from covey.transports.authentication import Spawner
+
     from .pipe import Pipe
 
 _INTERVAL = 1.0
@@ -20,8 +22,9 @@ _REASON = "its key was removed"
 class KeyWatch:
     """Checks the directories for as long as a socket has peers that they have admitted."""
 
-    def __init__(self, connections: Connections) -> None:
-        self._connections = connections
+    def __init__(self, spawn: Spawner, disconnect: Callable[[Pipe, str], None]) -> None:
+        self._spawn = spawn
+        self._disconnect = disconnect
         self._admitted: dict[Pipe, CertificateDirectory] = {}
         self._is_running = False
 
@@ -32,7 +35,7 @@ class KeyWatch:
         self._admitted[pipe] = authenticator
         if not self._is_running:
             self._is_running = True
-            self._connections.tasks.spawn(self._run(), "the certificate directory")
+            self._spawn(self._run(), "the certificate directory")
 
     async def _run(self) -> None:
         missing: set[Pipe] = set()
@@ -42,7 +45,7 @@ class KeyWatch:
                 missed_before = missing
                 missing = await self._unlisted()
                 for pipe in missing & missed_before:
-                    self._disconnect(pipe)
+                    self._disconnect(pipe, _REASON)
         finally:
             self._is_running = False
 
@@ -55,12 +58,6 @@ class KeyWatch:
             for pipe, directory in self._admitted.items()
             if directory in readable and not directory._lists(_user_id(pipe))
         }
-
-    def _disconnect(self, pipe: Pipe) -> None:
-        if pipe.leaving:
-            self._connections.forget(pipe, _REASON)
-        else:
-            self._connections.refuse(pipe, _REASON)
 
 
 def _user_id(pipe: Pipe) -> str:

@@ -26,7 +26,7 @@ from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendRepo
 from ..peers.host import MembershipHost, PortReport
 from ..peers.membership import Membership
 from .arrivals import Arrivals
-from .hold import PeerHold
+from .hold import LaterHold, PeerHold
 from .ports import Ports
 from .publishers import Publishers
 
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 
     from ..topics.manager import Topics
     from ..zre.core import ZreCore
-    from .outage import OutageHold
     from .owner import Owner
     from .stalls import StallMonitor
 
@@ -89,7 +88,7 @@ class PeerDriver(MembershipHost, ABC):
         self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
         self._answers: Answers | None = None
         self.hold = PeerHold(is_active=config.trust is not None and config.trust.enforces_permissions)
-        self.outage: OutageHold | None = None
+        self.outage: LaterHold | None = None
         self.publishers = Publishers(self.table, self._topics_for_peer)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._is_stopped = False

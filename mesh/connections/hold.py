@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
+from uuid import UUID
 
 from ..events import AnyEvent, Shout, Whisper
 
@@ -24,6 +25,19 @@ _BYTES_PER_MESSAGE = 500
 _RELEASE_BATCH = 1000
 """Messages that are released in one iteration of the event loop. All at once could overflow the readers' queues. It is
 more than the mailbox reads in an iteration, so the queue shrinks."""
+
+
+class LaterHold(Protocol):
+    """What the connections use of the hold after an outage (`outage.py`)."""
+
+    hidden: set[UUID]
+    """The peers that the rest of the node must not know of."""
+
+    def guard(self, security: Security) -> Security:
+        """Return server security whose handshakes wait during the hold."""
+
+    async def wait_after_dial(self, uuid: UUID) -> None:
+        """Wait until a new connection to a peer may be used."""
 
 
 class PeerHold:

@@ -50,9 +50,8 @@ _FORGEABLE = frozenset({"beacon", "etcd"})
 """Backends whose goodbyes anybody can send in an open mesh."""
 _EXPIRING = frozenset({"mdns", "etcd"})
 """Backends whose goodbye may only mean that a record expired; it is ignored while the connection works."""
-FINAL_REASONS = frozenset[ExitReason](
-    {"goodbye", "withdrawn", "replaced", *get_args(ExpulsionReason)} - {"new secret"}
-)
+_EXPULSIONS = frozenset[ExitReason](get_args(ExpulsionReason))
+FINAL_REASONS = frozenset[ExitReason]({"goodbye", "withdrawn", "replaced"}) | (_EXPULSIONS - {"new secret"})
 """A peer that has exited for one of these reasons is not looked for again."""
 
 
