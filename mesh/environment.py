@@ -225,7 +225,14 @@ def read_trust(
         raise OptionError(
             "trust", "--trust pinned needs --keys FILE (COVEY_KEYS), a key pair from `covey keys new`"
         )
-    return TrustOptions(mode, keys=keys, passphrase=passphrase or _read_passphrase(), **paths)
+    return TrustOptions(
+        mode,
+        secret_file=paths["secret_file"],
+        pinned=paths["pinned"],
+        keys=keys,
+        authority=paths["authority"],
+        passphrase=passphrase or _read_passphrase(),
+    )
 
 
 def _stored_mode(mesh: str) -> str | None:
