@@ -7,9 +7,10 @@ Every machine is a network namespace on one bridge, and the sender's link has th
 drops that percentage of its frames. The receivers are already waiting, and write to /dev/shm. The time runs from the
 start of the sender's command until the last receiver has the file under its final name.
 
-Both programs encrypt, and have the socket buffers of an unprivileged user. Only covey checks hashes. uftp knows its
-receivers, and has large blocks and short timers. It has no flow control, so it runs at several rates, and the table
-shows the fastest run. Without multicast, the file is smaller in proportion to the receivers, to save time.
+Both programs encrypt, but only covey checks hashes. covey's receivers have the socket buffers of an unprivileged user.
+uftp knows its receivers, and has large blocks, short timers, and buffers of 4 MiB if `net.core.rmem_max` allows. It has
+no flow control, so it runs at up to two rates, and the table shows the faster run. Without multicast, the file is
+smaller, to save time.
 
 Bytes are whole Ethernet frames of all protocols. The sender's CPU time includes the kernel's delivery to the receivers,
 which virtual interfaces charge to it. The whole table takes about four minutes on two cores.
@@ -18,7 +19,6 @@ which virtual interfaces charge to it. The whole table takes about four minutes 
 from __future__ import annotations
 
 import argparse
-import filecmp
 import itertools
 import json
 import os
@@ -29,7 +29,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -41,13 +41,13 @@ from examples import share
 
 import covey
 from tests.lan import Host, Lan
-from tests.lan.unprivileged import MAX_BUFFER_SIZE
 from tests.waiting import blocking_until
 
 _NAME = "file.bin"
-_TIMEOUT = 120.0
+_TIMEOUT = 60.0
 _SETTLE_TIME = 1.0
 """Seconds for the receivers to find each other, or to join their group, before the sender starts."""
+_UFTP_BUFFER = 4 << 20
 _UFTP_RATES = (0.95, 0.6)
 """uftp's rates to try, as parts of the link's speed. The lower one is tried only if the higher one overloads it."""
 _HEADINGS = (
@@ -115,12 +115,12 @@ def _start_covey(folders: dict[Host, Path], file: Path, stack: ExitStack, *, mul
 
 def _start_uftp(folders: dict[Host, Path], file: Path, stack: ExitStack, *, kilobits: int) -> Launch:
     ids = [f"0x{number:08x}" for number in range(1, len(folders) + 1)]
-    common = f"-I eth0 -B {MAX_BUFFER_SIZE} -x 0".split()
+    common = f"-I eth0 -B {_UFTP_BUFFER} -x 0".split()
     pids = []
     for uid, (host, folder) in zip(ids, folders.items(), strict=True):
         options = ["-d", "-t", "-U", uid, "-K", "ec:prime256v1", "-D", str(folder)]
         pids.append(_spawn(host, ["uftpd", *common, *options], stack).pid)
-    tuning = f"-R {kilobits} -b 1400 -r 0.01:0.005:1 -s 50 -Y aes128-gcm -h sha256 -e ecdh_ecdsa".split()
+    tuning = f"-R {kilobits} -b 1400 -r 0.05:0.02:2 -s 50 -Y aes128-gcm -h sha256 -e ecdh_ecdsa".split()
     return Launch(pids, ["uftp", *common, *tuning, "-H", ",".join(ids), str(file)])
 
 
@@ -177,7 +177,8 @@ def transfer(start: Start, setup: Setup) -> Result:
         sender_cpu = cpu_time_of(process.pid)  # It has not been waited for, so its clock still exists.
 
         wire_bytes = json.loads(sender.shell("tc -s -j qdisc show dev eth0"))[0]["bytes"]
-        if not all(filecmp.cmp(file, copy, shallow=False) for copy in copies):
+        content = file.read_bytes()
+        if any(copy.read_bytes() != content for copy in copies):
             raise ValueError("a copy differs from the file")
         return Result(seconds, wire_bytes, sender_cpu, receiver_cpu)
 
@@ -188,7 +189,10 @@ def _fastest_uftp(setup: Setup) -> Result:
         kilobits = round(1000 * setup.megabits * part)
         if results and min(results).seconds < 8000 * setup.megabytes / kilobits + 1:
             break
-        results.append(transfer(partial(_start_uftp, kilobits=kilobits), setup))
+        with suppress(TimeoutError):  # uftp aborts receivers that it has overloaded.
+            results.append(transfer(partial(_start_uftp, kilobits=kilobits), setup))
+    if not results:
+        raise TimeoutError("uftp has failed at every rate")
     return min(results)
 
 
@@ -201,7 +205,7 @@ PROGRAMS: dict[str, Callable[[Setup], Result]] = {
 
 def _row(name: str, setup: Setup) -> list[object]:
     if name == "covey-tcp":
-        setup = setup._replace(megabytes=max(setup.megabytes // setup.receivers, 1))
+        setup = setup._replace(megabytes=max(setup.megabytes // (2 * setup.receivers), 1))
     known = [setup.receivers, setup.megabits, f"{setup.loss:g}", name, setup.megabytes]
     try:
         result = PROGRAMS[name](setup)

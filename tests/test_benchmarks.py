@@ -155,3 +155,12 @@ def test_the_default_workloads_have_each_outage_with_and_without_waiting():
     specs = map(choose, _seeds(_DEFAULT_SEEDS))
     covered = {(spec["wait"], spec["outage"]) for spec in specs if "wait" in spec}
     assert covered == {(wait, outage) for wait in (False, True) for outage in (0, 0.5, 3)}
+
+
+@pytest.mark.lan
+@pytest.mark.interop
+def test_the_file_benchmark_runs_every_program():
+    options = ["--receivers", "2", "--links", "200", "--losses", "1", "--megabytes", "2"]
+    rows = table_of("share", *options)[2:]
+    assert [row[3] for row in rows] == ["covey", "uftp", "covey-tcp"]
+    assert all(float(row[7]) > 1 for row in rows)

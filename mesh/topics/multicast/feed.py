@@ -21,6 +21,7 @@ from itertools import islice
 from math import inf
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.system.interface import Interface
 from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
@@ -39,6 +40,9 @@ from .network import SendingSockets
 from .remote_receiver import FallbackReason, RemoteReceiver
 from .sender import FeedSender
 from .wire import MIN_DATAGRAM_SIZE
+
+_log = get_logger("covey.mesh.topics.multicast")
+_MAX_LOGGED_TOPICS = 3
 
 
 class FeedState(enum.Enum):
@@ -151,6 +155,7 @@ class Feed:
         self._state_ends_at = inf
         self._must_move = False
         """Whether a subscriber has left the group. A switch may go on flooding its port until the others move."""
+        self._has_logged_start = False
         self._is_sending = False
         self._is_send_scheduled = False
         self._records_at_once = 1
@@ -283,6 +288,9 @@ class Feed:
             self._acknowledge(seat)
         elif receiver.is_reached:
             self.admit(seat)
+        # A receiver may be admitted before it has answered, so only a report shows that multicast works.
+        if not self._has_logged_start and seat.is_admitted and receiver.is_reached:
+            self._log_start(seat)
         self._write_output()
         if report.gaps:
             self._sockets.handle_loss()
@@ -290,6 +298,16 @@ class Feed:
             self.send()  # The program may block the event loop before its next iteration.
         elif self._timer is None or not self.sender.is_at_rest:
             self._send_soon()
+
+    def _log_start(self, seat: Seat) -> None:
+        self._has_logged_start = True
+        topics = self._topics_of(seat.cursor)
+        names = ", ".join(repr(topic.name) for topic in topics[:_MAX_LOGGED_TOPICS])
+        if len(topics) > _MAX_LOGGED_TOPICS:
+            names += f" and {len(topics) - _MAX_LOGGED_TOPICS} more"
+        _log.info(
+            "multicast begins on %s for %d subscribers of %s", self.interface.name, len(self.seats), names
+        )
 
     def _acknowledge(self, seat: Seat) -> None:
         """Release the batches of the frames that a receiver has reported."""

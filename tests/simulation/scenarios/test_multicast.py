@@ -145,6 +145,13 @@ def test_a_feed_starts_behind_a_large_message_that_is_partly_sent():
     check([Stream(size=1_000_000, interval=0.1, count=4)], [FAST] * 4, uplink=1000)
 
 
+@pytest.mark.parametrize("count", [3, 4])
+def test_the_log_says_once_that_multicast_begins(log, count):
+    check([Stream("t/a", count=80)], [FAST] * count)
+    begins = [line for line in log.messages if line.startswith("multicast begins")]
+    assert [line.endswith("for 4 subscribers of 't/a'") for line in begins] == [True] * (count == 4)
+
+
 def test_the_log_says_once_that_there_are_too_few_subscribers(log):
     check([Stream(count=10)], [FAST] * 3)
     assert log.text.count("topics are sent over TCP until 4 subscribers share a link") == 1
