@@ -115,7 +115,7 @@ class Status:
                 return
 
     def note_hosts(self, names: Iterable[str]) -> None:
-        """Learn host names, by which the default name of a program can be told from a chosen one."""
+        """Learn host names, which distinguish the default name of a program from a chosen one."""
         hosts = {name.partition(".")[0] for name in names if name}
         new_hosts = [host for host in hosts if host not in self._hosts]
         for host in new_hosts:

@@ -445,7 +445,7 @@ async def test_values_are_shown_as_they_were_published(browser: Browser) -> None
         assert shown == [*texts, "a\ufffdb", "sensor error"]
         await shows(page, "#detail pre", "sensor error")
         node._topics = [published("u", one, 0.1 + 0.2)]
-        await shows(page, "#detail .big", "0.30000000000000004")
+        await shows(page, "#detail .value", "0.30000000000000004")
         await page.until("document.querySelector('.plot svg') && !document.querySelector('#detail pre')")
 
 

@@ -9,7 +9,7 @@ const MAX_BUSIEST = 7, MAX_LISTED = 6, MAX_NODE_LINKS = 40;
 const LIST_INTERVAL = 5; // seconds between rebuilds of a list
 
 const MAX_HOLD = 10; // seconds for which a list under the pointer is not rebuilt
-const MAX_BIG_TEXT = 40; // characters of a value that are shown in large type
+const MAX_BIG_TEXT = 16; // characters of a value that are shown in large type
 
 const SLOW_ADVICE = "Read faster with next_many(), ask only for the newest messages with latest=True, or slow the publisher down with wait=True.";
 const KILLED_ADVICE = "Its program was killed or has crashed; its machine still answered. Read the program's log, and start it again.";
@@ -240,12 +240,18 @@ export class Detail {
     const [list, fields] = facts([...sources, ["Rate", ""], ["Volume", ""], ["Multicast", ""], ["Delay", ""], ["Age", ""]]);
     const readers = make("div"), refresh = this.throttled(readers, () => readers.replaceChildren(...this.subscribers(topic)));
     const gone = make("p", { className: "warning" }, "Its publisher is gone. This is the last known state.");
-    if (mesh.self.values) this.show = plot.show;
     return [[gone, value, plot.root, list, readers], () => {
       const isNumber = topic.kind === "number", text = isNumber ? sanitizeLine(topic.exact) : valueOf(topic);
+      // A number comes with its row, which saves one of the six connections that a browser allows for all windows.
+      const show = mesh.self.values && !isNumber ? plot.show : null;
+      if (show !== this.show) {
+        this.show = show;
+        this.listen();
+        plot.show({ kind: "number" });
+      }
       gone.hidden = mesh.publisher(topic)?.state !== "gone";
       value.hidden = !topic.kind || topic.kind === "text";
-      value.className = isNumber && text.length <= MAX_BIG_TEXT ? "big" : "faint value";
+      value.className = isNumber && text.length <= MAX_BIG_TEXT ? "big" : "value";
       setText(value, text);
       plot.update();
       setText(fields.Rate, formatFrequency(topic.rate));

@@ -154,7 +154,7 @@ const views = {
   offers: { label: "Offers", make: () => new Table(page, {
     columns: [
       { label: "Name", text: (row) => row.name, value: (row) => row.name, more: (row) => `${row.machine}\n${row.address}` },
-      { label: "Health", text: (row) => row.state, value: (row) => HEALTH_RANKS[row.state], more: (row) => row.reason && reasonOf(row), stateClass: (row) => ({ up: "well", maintenance: "quiet" })[row.state] ?? "problem", width: "110px", phoneWidth: "48%" },
+      { label: "Health", text: (row) => row.state, value: (row) => HEALTH_RANKS[row.state], more: (row) => row.reason && reasonOf(row), stateClass: (row) => ({ up: "well", maintenance: "quiet" })[row.state] ?? "problem", width: "124px", phoneWidth: "48%" },
       { label: "Why", text: reasonOf, value: reasonOf, className: "c2", width: "26%" },
       { label: "Address", text: (row) => row.address, value: (row) => row.address, className: "c2 why", width: "20%" },
       { label: "Machine", text: (row) => row.machine, value: (row) => row.machine, className: "c2", width: "13%" },
