@@ -72,7 +72,9 @@ class MissingMembers:
         )
         self._provider_queries: ProviderQueries | None = None
         self._unmet: set[int] = set()
-        """The fingerprints of those that were still missing when the census was closed."""
+        """The fingerprints of those that were still missing when the census was closed, or that peers have named in
+        place of a census."""
+        self._has_asked_for_keepers = False
         self._refreshed_at = -inf
         self._asked_at = -inf
         self._timer = EarliestTimer(self._keep_asking)
@@ -182,9 +184,21 @@ class MissingMembers:
         return unnamed + len((named | self._unmet) - self._silent)
 
     async def check_unmet(self) -> None:
-        """Forget the members of the closed census that have exited since."""
-        if self._is_new() and self._unmet - self._silent:
+        """Forget the unmet members that have exited, and give the others as long to answer as those of a census."""
+        while self._is_new() and self._unmet - self._silent:
             await self.find_recipients("", ())
+            if not self._unmet - self._silent or self._deadlines.now() >= self._deadlines.neighbours():
+                return
+            await asyncio.sleep(self._interval)
+
+    def _ask_for_keepers(self, now: float) -> None:
+        """Ask once for the neighbours that may be keepers, if the peers are too new to send a census."""
+        is_due = self._deadlines.started_at + _FIRST_QUERY <= now < self._census.wanted_until
+        if self._has_asked_for_keepers or self._census.has_arrived or not is_due:
+            return
+        for uuid in self._informants():
+            self._has_asked_for_keepers = True
+            self._queries.ask(uuid, (), now)
 
     def _is_new(self) -> bool:
         return self._deadlines.now() <= self._deadlines.started_at + _SHORT_PROGRAM
@@ -196,6 +210,7 @@ class MissingMembers:
             spares_evasive: whether that holds for all evasive ones, or only for those that have never published.
         """
         self._ask(self._deadlines.now())
+        self._ask_for_keepers(self._deadlines.now())
         peers = self._connections.table.peers
         has_unnamed = self._census.shortfall(len(peers)) > len(self._census.missing(peers))
         if not self._census.senders or has_unnamed:
@@ -282,12 +297,15 @@ class MissingMembers:
         return list(islice(present, _FANOUT))
 
     def _handle_answer(self, uuid: UUID, header: str, state: MemberState, round_trip: float) -> None:
-        if self._asked_at == -inf or uuid in self._connections.table:
+        has_asked = self._asked_at > -inf or self._has_asked_for_keepers
+        if not has_asked or uuid in self._connections.table:
             return
         trust = self._connections.config.trust
         if trust is not None and not trust.may_admit(uuid):
             self._rule_out(uuid)
             return
+        if self._has_asked_for_keepers and not self._census.has_arrived:
+            self._unmet.add(fingerprint(uuid))
         if MemberState.SILENT in state:
             self._silent.add(fingerprint(uuid))
         else:

@@ -12,7 +12,8 @@ import enum
 import os
 import re
 from binascii import crc32
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
 from struct import Struct, iter_unpack
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -177,7 +178,7 @@ class PrefixQueries:
             self._handle_answer(notice, now)
 
     def ask(self, member: UUID, fingerprints: Collection[int], now: float) -> None:
-        """Ask a member about up to `MAX_QUERIED` nodes."""
+        """Ask a member about up to `MAX_QUERIED` nodes. With none, ask about the neighbours that may be keepers."""
         self._announcer.send(member, KIND_PREFIX_QUERY, b"".join(map(_FINGERPRINT.pack, fingerprints)), now)
         self._announcer.transmit()
 
@@ -185,6 +186,10 @@ class PrefixQueries:
         if len(notice.content) % _FINGERPRINT.size or len(notice.content) > MAX_QUERIED * _FINGERPRINT.size:
             raise ProtocolError(f"a prefix query has up to {MAX_QUERIED} fingerprints")
         wanted = {number for (number,) in iter_unpack(_FINGERPRINT.format, notice.content)}
+        if not wanted:
+            wanted = {
+                record.fingerprint for record in islice(self._possible_keepers(notice.uuid), MAX_QUERIED)
+            }
         for uuid, record in self._table.peers.items():
             if record.fingerprint not in wanted:
                 continue
@@ -193,6 +198,14 @@ class PrefixQueries:
             self._answer(notice.uuid, record, now, is_evasive=may_be_spared and record.is_evasive)
             if may_be_spared and self._needs_port_check(record):
                 self._answer_if_killed(notice.uuid, record, now)
+
+    def _possible_keepers(self, asker: UUID) -> Iterator[PeerRecord]:
+        """Yield the other peers on a node's link that both publish and subscribe."""
+        link = self._announcer.link_of(asker)
+        for uuid, record in self._table.peers.items():
+            is_neighbour = uuid != asker and not record.is_off_link and self._announcer.link_of(uuid) == link
+            if is_neighbour and not (record.is_silent or record.has_no_subscriptions):
+                yield record
 
     def _needs_port_check(self, record: PeerRecord) -> bool:
         """Whether a neighbour may have been killed unnoticed, while the asker holds all its peers for it."""

@@ -176,10 +176,9 @@ class Completeness:
         unheard = self.unheard()
         if not self._connections.table.peers:
             return "; ".join(unheard.reasons)
-        if self._census.has_arrived:
-            members = self.missing_members.count_possible_holders()
-        else:
-            members = unheard.members if unheard.reasons else 0
+        members = self.missing_members.count_possible_holders()
+        if unheard.reasons and not self._census.has_arrived:
+            members = max(members, unheard.members)
         return f"{_count(members, 'member')} not answered" if members else ""
 
     async def unheard_providers(self, service: str, tags: Sequence[str]) -> list[str]:

@@ -20,6 +20,7 @@ from covey.mesh.topics.message import StoredMessage, TopicMessage
 from covey.mesh.topics.properties import KEEP
 from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.stored_frames import as_message
+from covey.system.clock import ClockSteps
 from tests.mesh.topics.ends import Publisher
 from tests.waiting import until
 
@@ -216,10 +217,11 @@ async def test_the_messages_after_a_keepers_follow_it_in_order_and_report_at_lea
 async def test_a_keeper_takes_a_value_from_its_publisher_although_another_keeper_has_it(reader, publisher):
     publisher.publish("t", b"value", keep=1)
     async with Ingest(Inbox("t", reader.open, reader.remove)).subscription as heard:
+        heard.keeper_clock = ClockSteps()
         heard.put_stored(as_message(stored(publisher, ROBOT, "t")))
         await connect(reader, ROBOT, publisher)
         await reader.wait_complete(heard)
-        assert [message.stored for message in heard.take_all()] == [False]
+        assert [message.stored for message in heard.take_all()] == [True, False]
 
 
 async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_values(reader, publisher):

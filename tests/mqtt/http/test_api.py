@@ -711,7 +711,7 @@ async def test_an_event_stream_tells_a_deletion_from_an_empty_message(http):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("path", "status"), [("door", 504), ("door/", 504), ("lamp/1", 200), ("lamp/", 200)])
+@pytest.mark.parametrize(("path", "status"), [("door", 504), ("door/", 504), ("lamp/1", 200), ("lamp/", 504)])
 async def test_a_lookup_that_times_out_does_not_claim_that_there_is_no_value(http, monkeypatch, path, status):
     async with http() as (session, node, _):
         await node.publish("lamp/1", "on", keep=True)

@@ -152,6 +152,17 @@ async def test_a_new_node_stops_missing_a_member_that_has_exited(world, tmp_path
 
 
 @simulated
+async def test_a_paused_keeper_is_noticed_in_a_mesh_that_has_just_started(world, tmp_path):
+    house = House(world, tmp_path)
+    keeper = await house.node("keeper")
+    await keeper.enter(keeper.call(keeper.node.keeper, "house/", tmp_path / "keeper.db"))
+    await publisher(house, "heater", STATUS, keep=True)
+    await asyncio.sleep(0.5)
+    keeper.stop()
+    assert await read(await house.node("reader"), "get", "house/") == ([b"online"], "incomplete")
+
+
+@simulated
 async def test_the_command_prints_what_it_has_found_and_fails(world, tmp_path, capsys):
     house, keeper, _ = await house_with_values(world, tmp_path)
     await asyncio.sleep(10)
