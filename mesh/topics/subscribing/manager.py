@@ -361,7 +361,7 @@ class SubscriptionManager(Registry):
         self._note_owed_answer(connection, has_died=has_died)
         self._retire(connection, at_once=at_once, said_goodbye=not has_died)
         self._departed[uuid] = connection.progress
-        if at_once:
+        if is_expelled:
             # If it is admitted again, what it has published meanwhile does not count as missed.
             connection.progress.stop_counting()
         self._limit_counts()
