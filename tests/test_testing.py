@@ -50,7 +50,7 @@ def test_the_fixture_keeps_many_tests_apart(tmp_path, count):
     command = [sys.executable, "-m", "pytest", *options, "--rootdir", str(tmp_path), str(tmp_path)]
     done = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     assert f"{count + 1} passed" in done.stdout, done.stdout
-    assert "unprotected" not in done.stdout
+    assert "covey invite" not in done.stdout
 
 
 @pytest.fixture

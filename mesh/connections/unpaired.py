@@ -14,10 +14,10 @@ from covey.security.member_files import membership_advice, memberships
 from covey.security.mesh_seals import AnnouncementSealer
 from covey.security.own_secret import is_own_secret
 from covey.system.interfaces import is_local_address
-from covey.system.shell import shell_command
 from covey.unexpected import contained
 
 from ..config import DEFAULT_MESH, Discover
+from ..pairing import invite_command, pairing_remedy
 
 if TYPE_CHECKING:
     from covey.discovery.beacon.udp import Datagram
@@ -35,33 +35,6 @@ _GRACE = 1.0
 _HEARING_TIME = 0.7
 """Seconds in which each mesh on a link is heard, because one of its nodes announces itself three times a second."""
 _OPEN_REMEDY = "upgrade and pair them, or let everybody in with COVEY_TRUST=open"
-
-
-def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
-    """Return how to share a secret with a protected node; empty if the program has chosen its secret itself.
-
-    Args:
-        is_local: whether that node runs on this machine.
-    """
-    is_own = is_own_secret(secret)
-    if not is_own and not secret.is_membership:
-        return ""
-    others = memberships().keys() - {mesh, DEFAULT_MESH} if is_own else ()
-    if others and mesh == DEFAULT_MESH:
-        return membership_advice(mesh)  # --mesh was probably forgotten.
-    invite = _invite_command(mesh)
-    if is_local:
-        remedy = f"pair accounts and services: run `{invite}`, and then `sudo covey join --system CODE`"
-    elif is_own:
-        remedy = f"pair them: run `{invite}` there, and the command that it prints here"
-    else:
-        remedy = f"add them: run `{invite}` here, and the command that it prints there"
-    return f"{membership_advice(mesh)}; otherwise, {remedy}" if others else remedy
-
-
-def _invite_command(mesh: str, *options: str) -> str:
-    selection = () if mesh == DEFAULT_MESH else ("--mesh", mesh)
-    return shell_command("covey", "invite", *selection, *options)
 
 
 class Unpaired:
@@ -185,12 +158,12 @@ class Unpaired:
         if not self.is_private or not discover.uses_servers:
             return ""
         if servers := (*discover.seeds, *discover.gossip_connect):
-            invite = _invite_command(self._mesh, "--seed", servers[0].removeprefix("tcp://"))
+            invite = invite_command(self._mesh, "--seed", servers[0].removeprefix("tcp://"))
             remedy = f"run `{invite}` on the seed's machine, and the command that it prints on the other"
         else:
             options = ("--seed", "THIS_HOST") if discover.gossip_bind else ()
             remedy = (
-                f"run `{_invite_command(self._mesh, *options)}` here, and the command that it prints there"
+                f"run `{invite_command(self._mesh, *options)}` here, and the command that it prints there"
             )
         advice = f"to pair machines, {remedy}, or give all the same COVEY_SECRET_FILE"
         if memberships().keys() - {DEFAULT_MESH}:

@@ -42,7 +42,9 @@ def join(machine, holder):
 
 
 def used(**given):
-    return read_trust("lab", given).choice("lab")
+    """Return the credentials that apply, or "own" for the account's own secret."""
+    options = read_trust("lab", given)
+    return "own" if options.is_own else options.choice("lab")
 
 
 def test_the_tests_never_use_the_real_stores():
@@ -57,7 +59,7 @@ def test_root_uses_its_own_membership_then_that_behind_sudo_then_the_machines(ma
     for holder in holders:
         join(machine, holder)
     with machine.user(0, **variables):
-        assert used() == (SECRETS[holders[0]] if holders else None)
+        assert used() == (SECRETS[holders[0]] if holders else "own")
 
 
 def test_only_the_group_uses_the_machines_membership(machine):
@@ -91,7 +93,7 @@ def test_roots_home_that_was_left_in_place_is_ignored(machine):
         assert used() == SECRETS["ada"]
     for uid in (SERVICE, 4242):
         with machine.user(uid, HOME=home):
-            assert used() is None
+            assert used() == "own"
 
 
 @pytest.mark.parametrize("hidden", ["ada", "ada/.config", "ada/.config/covey", "ada/.config/covey/lab"])
@@ -152,7 +154,7 @@ def test_sudo_to_a_service_uses_the_machines_membership_beside_the_administrator
     "variables", [{"SUDO_UID": "0", "SUDO_USER": "root"}, {}], ids=["sudo sudo", "sudo su -"]
 )
 @pytest.mark.parametrize("source", ["ancestor", "login"])
-def test_a_user_further_behind_root_prevents_an_open_mesh(machine, monkeypatch, variables, source):
+def test_the_membership_of_a_user_further_behind_root_applies(machine, monkeypatch, variables, source):
     files = {
         (os.getppid(), "environ"): b"SUDO_UID=0\0",
         (os.getppid(), "stat"): b"7 (a) b) S 2 0",
@@ -166,7 +168,7 @@ def test_a_user_further_behind_root_prevents_an_open_mesh(machine, monkeypatch, 
     with machine.user(0, **variables):
         assert used() == SECRETS["ada"]
     with machine.user(0, XDG_CONFIG_HOME=str(machine.folder / "chosen"), **variables):
-        assert used() is None
+        assert used() == "own"
     join(machine, "machine")
     with machine.user(0, **variables):
         assert used() == SECRETS["machine"]

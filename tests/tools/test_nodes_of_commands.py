@@ -27,7 +27,7 @@ def options_of(*words):
 @pytest.mark.parametrize("is_encrypted", [False, True])
 async def test_peers_see_the_name_and_version_of_a_command(covey_network, tmp_path, is_encrypted):
     covey.Secret.generate().save(tmp_path / "secret")
-    words = ["--secret-file", str(tmp_path / "secret")] * is_encrypted
+    words = ["--secret-file", str(tmp_path / "secret")] if is_encrypted else ["--trust", "open"]
     server, client = await asyncio.to_thread(lambda: [open_node(options_of(*words)) for _ in range(2)])
     async with server, client:
         await client.wait_for_peers(1, timeout=60)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.link_local import has_several_links, is_automatic
-from covey.mesh.connections.unpaired import pairing_remedy
 from covey.mesh.environment import load_credentials
+from covey.mesh.pairing import pairing_remedy
 from covey.tools.options import MeshOptions
 from covey.values import Value
 

@@ -46,7 +46,7 @@ async def test_two_machines_join_and_exchange_encrypted_messages(lan, tmp_path):
         assert await publisher.wait() == 0
         for subscriber in subscribers:
             assert (await subscriber.readline()).split()[-2:] == ["temp/kitchen", "21.5"]
-        assert "unprotected" not in publisher.errors()
+        assert "covey invite" not in publisher.errors()
 
     await command("outsider", "covey pub temp/outsider first --wait 60")
     assert "temp/outsider" in await outsider.readline()

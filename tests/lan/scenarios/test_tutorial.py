@@ -70,4 +70,4 @@ async def test_the_tutorial_works_as_written(lan, tmp_path):
     remaining.append(restart)
     await start("python greenhouse.py")
     await thermostat.read_until("the greenhouse is online")
-    assert "unprotected" not in hello.errors() + thermostat.errors()
+    assert "covey invite" not in hello.errors() + thermostat.errors()

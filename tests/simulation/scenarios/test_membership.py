@@ -367,6 +367,7 @@ async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(wo
 @pytest.mark.parametrize("distant", ["m2", "seed0"], ids=["peer", "seed of another mesh"])
 @both_states
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(world, distant, seed, connected):
     mesh = Mesh(world, "routed")
     world.delay(0.3, lambda packet, host: distant in (host.name, packet.sender.name))
@@ -383,6 +384,7 @@ async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(worl
 
 @pytest.mark.parametrize(("firewall", "connected"), [("drops", False), ("drops", True), ("rejects", False)])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_broken_path_moves_to_the_seed_of_another_mesh(world, firewall, connected):
     mesh, first, second = await routed_pair(world, mesh="other")
     if connected:
@@ -424,6 +426,7 @@ async def test_a_pair_with_a_broken_path_outlasts_a_restart_of_its_seed(world, d
 
 @pytest.mark.parametrize(("rtt", "busy"), [(0.1, 0), (0.2, 0), (0.3, 0), (0, 12)])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_slow_answer_through_the_seed_of_another_mesh_causes_no_exit(world, rtt, busy):
     world.delay(rtt / 2, lambda packet, host: "seed0" in (getattr(packet.sender, "name", ""), host.name))
     mesh, first, second = await routed_pair(world, mesh="other")

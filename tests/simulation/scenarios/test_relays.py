@@ -222,6 +222,7 @@ async def test_a_stopped_seed_is_kept_although_only_its_seed_port_is_open(world)
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_members_monitor_each_other_if_their_seed_belongs_to_another_mesh(world):
     server, *hosts = two_sites(world)
     await server.start_node(mesh="other", gossip_bind=SEED, discover=MEDIA)

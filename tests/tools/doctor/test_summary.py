@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from covey.tools.doctor.facts import Finding, Verdict, fault, note, ok, warning
@@ -39,6 +41,7 @@ def test_the_verdict_follows_the_worst_finding(findings, words):
 def test_the_report_names_the_mesh_and_ends_with_the_verdict(loopback, options):
     words = ["doctor", "--interface", loopback, "--wait", "0.2", "--mesh", "lab", *options]
     output = run_covey(*words).stdout
-    assert "the mesh 'lab' is open" in output
+    assert "the mesh 'lab' is encrypted, and private" in output
+    assert not os.path.exists(os.environ["XDG_CONFIG_HOME"])
     assert ("DNS at" in output) == bool(options)
     assert output.splitlines()[-1].startswith("verdict: ")
