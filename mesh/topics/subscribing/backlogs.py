@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from heapq import nlargest
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from covey.errors import OptionError
 
 from ..host import Backlog
-from ..inbox import Inbox
 from ..pattern import MAX_PATTERN_BYTES, TopicPattern
+
+if TYPE_CHECKING:
+    from ..inbox import Inbox
 
 _MIN_AGE = 0.5
 """Seconds below which a backlog is not reported, as for the delay of the network."""
