@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from itertools import islice
+from operator import attrgetter
 from typing import Final, Protocol
 
 from covey.transports.link import Message
@@ -220,6 +221,8 @@ class Multiplexer:
         end = total
         if total - offset > min(piece_size, _FLUSH_BYTES):
             end = offset + self._next_size(batch, offset, is_alone=len(sharing) == len(ready))
+        if len(sharing) < len(ready):  # From where another cursor stands, the two can share their frames.
+            end = min([end, *(one.offset for one in self._in_same_batch(cursor) if one.offset > offset)])
         piece = batch.content[offset:end]
         after = {}
         for one in sharing:
@@ -252,15 +255,26 @@ class Multiplexer:
         """Return the cursor that sends next, among several that are ready, and make it the first."""
         ready = self._ready
         first = next(iter(ready))
-        if self._overlaps is None:
-            if first.is_viewer and self.window.has_seen_queue and not self._carrier.is_local:
-                self._overlaps = Overlaps(ready, self._arrival_of)
-            return first
-        substitute = self._overlaps.substitute(first)
+        substitute = first
+        if self._overlaps is not None:
+            substitute = self._overlaps.substitute(first)
+        elif first.is_viewer and self.window.has_seen_queue and not self._carrier.is_local:
+            self._overlaps = Overlaps(ready, self._arrival_of)
+        if substitute.offset:
+            # With equal turns, one that is a little behind would stay so, and need its own copy of every batch.
+            substitute = min([substitute, *self._in_same_batch(substitute)], key=attrgetter("offset"))
         if substitute is not first:
             ready.move_to_end(first)
             ready.move_to_end(substitute, last=False)
         return substitute
+
+    def _in_same_batch(self, cursor: Cursor) -> list[Cursor]:
+        """Return the plain cursors whose next batch is that of a plain one. `Overlaps` attends to viewers."""
+        if cursor.is_viewer:
+            return []
+        batch = cursor.unsent[0]
+        nearby = islice(self._ready, _MAX_MISMATCHES)
+        return [one for one in nearby if one.unsent[0] is batch and not one.is_viewer]
 
     def _refresh(self, viewer: Cursor) -> None:
         stays_in_step = self._overlaps is not None and self._overlaps.stays_in_step(viewer)

@@ -17,6 +17,13 @@ async def repeat(node, topic, size, interval, **options):
         await asyncio.sleep(interval)
 
 
+async def start_station(world, lan):
+    """Start a node whose process is some seconds old, so that its subscriptions look back and begin behind."""
+    station = await world.host("station", lan).start_node()
+    station.started_at -= 3
+    return station
+
+
 async def start_late_station(world, rate, publish):
     """Return a robot that runs `publish(node)` behind a slow link, and a station that starts some seconds later."""
     lan = world.link()
@@ -24,7 +31,7 @@ async def start_late_station(world, rate, publish):
     robot.host.interface.bandwidth = rate
     robot.run(publish(robot.node))
     await asyncio.sleep(3)
-    return robot, await world.host("station", lan).start_node()
+    return robot, await start_station(world, lan)
 
 
 async def join_filming(world, rate, load, cameras, size, viewers):
@@ -196,7 +203,7 @@ async def test_a_viewer_of_small_messages_yields_without_long_pauses(world):
     robot.run(film_together(robot.node, 1, 50_000, 0.066))
     robot.run(repeat(robot.node, "drive", 4000, 0.05))
     await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
+    station = await start_station(world, lan)
     consumer = await Listener.start(station, "")
     await Listener.start(station, "cam/", latest=True)
     commands = await Listener.start(station, "drive", max_age=0.5)
@@ -214,7 +221,7 @@ async def test_many_light_viewers_do_not_leave_a_consumer_ever_further_behind(wo
     robot.host.interface.bandwidth = 400_000
     robot.run(film_together(robot.node, 40, 17_000, 2.4))
     await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
+    station = await start_station(world, lan)
     for camera in range(40):
         await Listener.start(station, f"cam/{camera}", exact=True, latest=True)
     consumer = await Listener.start(station, "cam/")
@@ -229,7 +236,7 @@ async def test_a_light_viewer_never_yields_to_its_consumer(world):
     robot.host.interface.bandwidth = 400_000
     robot.run(film_together(robot.node, 1, 24_000, 0.07))
     await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
+    station = await start_station(world, lan)
     consumer = await Listener.start(station, "")
     await Listener.start(station, "cam/", latest=True)
     alarms = await Listener.start(station, "alarm", max_age=0.5)
