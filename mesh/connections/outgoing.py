@@ -330,7 +330,9 @@ class OutgoingConnection:
         if not self._is_up:
             return False
         unacknowledged = max(0, in_flight - len(self._queue))
-        written = islice(reversed(self._sent), self._count_in_dealer(), unacknowledged)
+        # The kernel takes a long run of messages bit by bit, so those that the link has begun count as written.
+        unbegun = 0 if self._pipe is None else len(self._pipe.outbox)
+        written = islice(reversed(self._sent), unbegun, unacknowledged)
         return sum(len(frame) for frames in written for frame in frames) <= _LIGHT_LOAD
 
     def redial(self, endpoint: str) -> None:

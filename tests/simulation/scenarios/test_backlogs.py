@@ -1,0 +1,154 @@
+"""A program that ends normally delivers its backlog. Any other end is quick."""
+
+import asyncio
+
+import pytest
+
+import covey
+from tests.simulation import simulated
+from tests.simulation.cameras import Listener
+from tests.simulation.meshes import meet, two_sites
+
+pytestmark = pytest.mark.integration
+
+WAYS = ["publish", "whisper", "shout"]
+
+
+async def start(world, bandwidth, **options):
+    """Return a camera behind a slow link, a desk, and the list of the messages that reach the desk."""
+    lan = world.link()
+    camera, desk = [await world.host(name, lan).start_node(name) for name in ("camera", "desk")]
+    camera.host.interface.bandwidth = bandwidth
+    return camera, desk, await listen(camera, desk, **options)
+
+
+async def listen(camera, desk, **options):
+    received = (await Listener.start(desk, "image", **options)).messages
+
+    async def read_events():
+        await desk.node.join("images")
+        async for event in desk.node.events():
+            if isinstance(event, covey.Whisper | covey.Shout):
+                received.append(event)
+
+    desk.run(read_events())
+    await camera.run(camera.node.wait_subscribed("image"))
+    await asyncio.sleep(3)
+    return received
+
+
+async def send_and_leave(camera, desk, way, count, size, error=None):
+    """Return the seconds that leaving takes."""
+    node = camera.node
+
+    async def run():
+        for _ in range(count):
+            await getattr(node, way)(
+                {"publish": "image", "whisper": desk.node.uuid, "shout": "images"}[way], bytes(size)
+            )
+        began = asyncio.get_running_loop().time()
+        await node.__aexit__(type(error) if error else None, error, None)
+        return asyncio.get_running_loop().time() - began
+
+    seconds = await camera.run(run())
+    camera.kill()
+    return seconds
+
+
+@pytest.mark.parametrize(("bandwidth", "size"), [(2_500_000, 200_000), (100_000, 20_000)])
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_a_normal_end_delivers_the_backlog_and_says_whom_it_waits_for(
+    world, caplog, way, bandwidth, size
+):
+    camera, desk, received = await start(world, bandwidth)
+    await send_and_leave(camera, desk, way, 60, size)
+    camera.host.unplug()  # A container takes its kernel's buffers with it.
+    await asyncio.sleep(1)
+    assert len(received) == 60
+    assert caplog.text.count("leaving: waiting for 'desk'") == 1
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("mishap", ["computes", "reset"])
+@simulated
+async def test_the_wait_outlasts_a_busy_receiver_and_a_broken_connection(world, way, mishap):
+    camera, desk, received = await start(world, 2_500_000)
+
+    async def disturb():
+        for _ in range(3):
+            await asyncio.sleep(1)
+            if mishap == "reset":
+                desk.host.reset_connections()
+            else:
+                desk.block(4)
+            await asyncio.sleep(4)
+
+    disturbing = asyncio.create_task(disturb())
+    await send_and_leave(camera, desk, way, 100, 200_000)
+    await disturbing
+    assert len(received) == 100
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("is_uplink_slow", [True, False])
+@simulated
+async def test_the_backlog_passes_a_relay(world, way, is_uplink_slow):
+    mesh = await meet(world, *two_sites(world))
+    camera, desk = mesh.members[-2:]
+    received = await listen(camera, desk)
+    (camera if is_uplink_slow else desk).host.interface.bandwidth = 500_000
+    await send_and_leave(camera, desk, way, 60, 100_000)
+    await asyncio.sleep(15)
+    assert len(received) == 60
+
+
+@simulated
+async def test_a_connection_that_keeps_breaking_is_given_up(world):
+    camera, desk, _ = await start(world, 250_000)
+    leaving = asyncio.create_task(send_and_leave(camera, desk, "whisper", 1, 10_000_000))
+    for _ in range(8):
+        await asyncio.sleep(3)
+        desk.host.reset_connections()
+    assert leaving.done()
+
+
+@simulated
+async def test_the_backlog_of_a_multicast_feed_is_delivered(world):
+    lan = world.link()
+    camera = await world.host("camera", lan).start_node(multicast=True)
+    camera.host.interface.bandwidth = 2_500_000
+    desks = [await world.host(f"desk{number}", lan).start_node() for number in range(3)]
+    lists = [await listen(camera, desk) for desk in desks]
+    for _ in range(100):
+        await camera.run(camera.node.publish("image", bytes(10_000)))
+        await asyncio.sleep(0.01)
+    assert camera.node.statistics().multicast_subscribers == 3
+    await send_and_leave(camera, desks[0], "publish", 100, 200_000)
+    await asyncio.sleep(1)
+    assert [*map(len, lists)] == [200] * 3
+
+
+@pytest.mark.parametrize("error", [RuntimeError(), SystemExit(143), KeyboardInterrupt()], ids=repr)
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_any_other_end_does_not_wait(world, way, error):
+    camera, desk, _ = await start(world, 250_000)
+    assert await send_and_leave(camera, desk, way, 100, 100_000, error) < 2.5
+
+
+@pytest.mark.parametrize("options", [{"latest": True}, {"max_age": 60}], ids=str)
+@simulated
+async def test_a_viewer_is_not_waited_for(world, options):
+    camera, desk, _ = await start(world, 250_000, **options)
+    assert await send_and_leave(camera, desk, "publish", 10, 2_000_000) < 2.5
+
+
+@pytest.mark.parametrize(("size", "limit"), [(10, 1.5), (200_000, 9)])
+@pytest.mark.parametrize("mishap", ["stop", "unplug"])
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_a_receiver_without_progress_is_given_up(world, way, mishap, size, limit):
+    camera, desk, _ = await start(world, 100_000_000)
+    desk.stop() if mishap == "stop" else desk.host.unplug()
+    assert await send_and_leave(camera, desk, way, 60, size) < limit
