@@ -33,6 +33,7 @@ async def time_to_exit(mesh, victim):
 @pytest.mark.parametrize("stall", [0, 1, 12])
 @pytest.mark.parametrize("options", [{}, {"mesh": "other"}], ids=["own seed", "seed of another mesh"])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_stopped_peer_behind_a_rejecting_firewall_exits_once_it_is_killed(world, stall, options):
     mesh, observer, victim = await routed_pair(world, **options)
     victim.stop()
@@ -255,6 +256,7 @@ async def test_a_member_that_dies_right_after_healing_exits_in_time(world):
 @pytest.mark.parametrize("options", [{}, {"mesh": "other"}], ids=["own", "foreign"])
 @pytest.mark.parametrize("then", ["peer is killed", "seed returns"])
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_the_port_counts_again_once_a_firewall_stops_rejecting(world, monkeypatch, options, then):
     mesh, observer, victim = await routed_pair(world, **options)
     victim.stop()
