@@ -159,7 +159,7 @@ class _MqttCommand(click.Group, MeshCommand):
 @click.option(
     "--exact",
     is_flag=True,
-    help="With --broker: an --out pattern without * selects only that topic, instead of all that begin with it.",
+    help="With --broker: an --out pattern without * selects only that topic, and none below it.",
 )
 @click.option(
     "--ca-file",
