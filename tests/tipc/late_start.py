@@ -4,7 +4,7 @@ import asyncio
 import sys
 
 import covey
-from tests.tipc.cluster import Cluster, run
+from tests.tipc.cluster import Cluster, Node, run
 
 KEY = b"\1" * 32
 REMOTE = f"""
@@ -45,6 +45,8 @@ async def main(cluster, remote):
 
 if __name__ == "__main__":
     cluster = Cluster()
+    # Beacons avoid a device whose name suggests a container.
+    cluster.nodes = tuple(Node(node.name, "eth0") for node in cluster.nodes)
     cluster.wire()
     here, there = cluster.nodes
     here.run("ip", "link", "set", "lo", "up")
