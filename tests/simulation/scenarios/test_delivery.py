@@ -707,7 +707,7 @@ async def test_a_publisher_that_dies_after_a_catch_up_causes_a_warning_for_subsc
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "leaves"])
 @simulated
 @pytest.mark.usefixtures("open_mesh")
-async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplog, is_killed):
+async def test_a_publisher_that_exits_during_a_get_causes_an_error(world, is_killed):
     lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
     for number in range(300):
@@ -720,14 +720,13 @@ async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplo
         publisher.kill()
     else:
         await publisher.fail()
-    assert 0 < len(await values) < 300
-    assert (
-        "get('state/'): values may be missing, because these peers exited while answering: 'p'" in caplog.text
-    )
+    with pytest.raises(TimeoutError, match="'p' exited while answering") as raised:
+        await values
+    assert 0 < len(raised.value.partial) < 300
 
 
 @pytest.mark.parametrize(
-    ("how", "pattern", "subscribes", "warns"),
+    ("how", "pattern", "subscribes", "fails"),
     [
         ("killed", "state/", False, True),
         ("killed", "state/", True, True),
@@ -737,9 +736,7 @@ async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplo
     ],
 )
 @simulated
-async def test_a_get_warns_of_a_publisher_that_exits_during_its_first_value(
-    world, caplog, how, pattern, subscribes, warns
-):
+async def test_a_get_fails_if_a_publisher_exits_during_its_first_value(world, how, pattern, subscribes, fails):
     lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
     await publisher.run(publisher.node.publish("state/map", bytes(8_000_000), keep=True))
@@ -756,13 +753,16 @@ async def test_a_get_warns_of_a_publisher_that_exits_during_its_first_value(
         publisher.host.unplug()
     else:
         await publisher.fail()
-    assert await values == []
-    assert ("exited while answering: 'p'" in caplog.text) == warns
+    if not fails:
+        assert await values == []
+        return
+    with pytest.raises(TimeoutError, match="'p' exited while answering"):
+        await values
 
 
 @pytest.mark.parametrize("since", [None, 1.0], ids=["values", "history"])
 @simulated
-async def test_a_keeper_that_dies_during_a_get_causes_a_warning(world, caplog, tmp_path, since):
+async def test_a_keeper_that_dies_during_a_get_causes_an_error(world, tmp_path, since):
     lan = world.link()
     reader, publisher, keeper = [await world.host(name, lan).start_node() for name in "rpk"]
     await keeper.enter(keeper.call(keeper.node.keeper, "state/", tmp_path / "keeper.db"))
@@ -775,8 +775,9 @@ async def test_a_keeper_that_dies_during_a_get_causes_a_warning(world, caplog, t
     values = reader.run(reader.node.get("state/", since=since, timeout=60))
     await asyncio.sleep(1.5)
     keeper.host.unplug()
-    assert len(await values) < 300
-    assert "exited while answering: 'k'" in caplog.text
+    with pytest.raises(TimeoutError, match="'k' exited while answering") as raised:
+        await values
+    assert len(raised.value.partial) < 300
 
 
 @simulated

@@ -72,7 +72,7 @@ async def test_a_keeper_stores_the_values_of_its_own_node_and_serves_it(
         await sensor.__aexit__(None, None, None)
         await until(lambda: not both.peers())
         assert [(message.value, message.stored) for message in await both.get()] == [(4, True), (2, False)]
-        async with both.subscribe("o", own=True) as heard:
+        async with both.subscribe("o*", own=True) as heard:
             assert [(await anext(heard)).value for _ in range(2)] == [2, 4]
     await both.__aexit__(None, None, None)
     new = await enter("new")
@@ -109,7 +109,7 @@ _KEEPER = """
 import asyncio, covey, sys
 
 async def main():
-    async with covey.Node("keeper", mesh="lab", interface="lo") as node:
+    async with covey.Node("keeper", mesh="lab", interface="lo", trust="open") as node:
         async with node.keeper("", sys.argv[1]) as keeper:
             while True:
                 print(keeper.stored, flush=True)
@@ -155,7 +155,7 @@ _SENSOR = """
 import asyncio, covey
 
 async def main():
-    async with covey.Node("sensor", mesh="lab", interface="lo") as node:
+    async with covey.Node("sensor", mesh="lab", interface="lo", trust="open") as node:
         await node.last_words("state", "offline")
         await node.publish("state", "online", keep=True)
         await node.publish("temp", 20, keep=True)
