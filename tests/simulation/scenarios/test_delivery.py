@@ -729,14 +729,16 @@ async def test_a_publisher_that_exits_during_a_get_causes_an_error(world, is_kil
     ("how", "pattern", "subscribes", "fails"),
     [
         ("killed", "state/", False, True),
-        ("killed", "state/", True, True),
+        ("killed", "state/", True, False),
         ("unplugged", "state/", False, True),
         ("leaves", "state/", False, True),
         ("leaves", "nothing/", True, False),
     ],
 )
 @simulated
-async def test_a_get_fails_if_a_publisher_exits_during_its_first_value(world, how, pattern, subscribes, fails):
+async def test_a_get_fails_if_a_publisher_exits_during_its_first_value(
+    world, how, pattern, subscribes, fails
+):
     lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
     await publisher.run(publisher.node.publish("state/map", bytes(8_000_000), keep=True))

@@ -682,7 +682,8 @@ async def test_a_keeper_solicits_only_for_its_patterns_unless_its_file_has_other
     assert len(await b.run(b.node.get("status/n0"))) == 1
     await keeper.exit()
     await start_keeper(host, tmp_path / "values", "other")
-    assert len(await b.run(b.node.get("status/n0"))) == 1
+    assert await b.run(b.node.get("status/n0")) == []
+    assert len(await b.run(b.node.get("status/n0", since=1))) == 1
 
 
 @simulated
