@@ -175,7 +175,7 @@ async def typed_deletions(covey: Any, folder: Path) -> None:
     async with (
         covey.Node("a", **options) as a,
         covey.Node("b", **options) as b,
-        a.keeper("t", folder / "a.db"),
+        a.keeper("t*/**", folder / "a.db"),
     ):
         for number, (kind, deletions) in enumerate(expected.items()):
             topic, heard = f"t{number}/value", []

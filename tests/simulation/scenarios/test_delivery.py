@@ -649,7 +649,8 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
             assert "did not connect in time" in caplog.text, delay
         served.append(bool(received))
     assert served[0]
-    assert not served[-1]
+    waits_for_backlog = has_slow_peer and not has_failed
+    assert served[-1] == waits_for_backlog
 
 
 @pytest.mark.parametrize(("delay", "is_cut_off"), [(0.8, False), (0.85, False), (0.85, True)])

@@ -146,6 +146,7 @@ async def test_only_first_subscriptions_get_what_was_published_shortly_before(wo
     await publisher.run(publisher.node.publish("t", "kept", keep=True))
     await asyncio.sleep(0.1)
     new, at_old, at_new = await world.host("new", lan).start_node(), [], []
+    new.started_at -= 10
     for process, received in ((old, at_old), (new, at_new)):
         subscription = process.call(process.node.subscribe, "t")
         await process.enter(process.call(subscription.on_message, received.append))
