@@ -31,7 +31,7 @@ _MAX_LISTED = 5
 _RECENT = 3.0
 """Seconds after its last announcement for which a node counts as nearby."""
 _GRACE = 1.0
-"""Seconds between hearing a stranger and logging it, in which a member on another machine may still connect."""
+"""Seconds between hearing a non-member and logging it, in which a member on another machine may still connect."""
 _HEARING_TIME = 0.7
 """Seconds in which each mesh on a link is heard, because one of its nodes announces itself three times a second."""
 _OPEN_REMEDY = "upgrade and pair them, or let everybody in with COVEY_TRUST=open"
@@ -68,7 +68,7 @@ class Unpaired:
         return is_own_secret(self._secret)
 
     def start(self) -> None:
-        """Log at once if seeds, hubs or etcd are in vain, because nodes with other secrets are invisible there."""
+        """Log the advice at once if the node uses seeds, hubs or etcd, where it cannot hear unpaired nodes."""
         self._started_at = self._loop.time()
         if advice := self._server_advice():
             _log.warning("%s", advice)

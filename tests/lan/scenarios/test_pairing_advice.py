@@ -1,4 +1,4 @@
-"""Whoever forgets to pair two machines is told how, and their running programs meet afterwards."""
+"""Unpaired machines print the command to pair them, and their running programs meet afterwards."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ with covey.Node(mesh="lab") as node:
 
 
 async def test_unpaired_machines_are_told_the_command_and_members_are_not(lan, tmp_path):
-    kitchen, cellar, stranger = lan(["kitchen", "cellar", "stranger"]).hosts
+    kitchen, cellar, outsider = lan(["kitchen", "cellar", "outsider"]).hosts
 
     def python(home, *arguments):
         variables = [f"XDG_CONFIG_HOME={tmp_path / home}", "COVEY_MESH=lab"]
@@ -25,7 +25,7 @@ async def test_unpaired_machines_are_told_the_command_and_members_are_not(lan, t
     def covey(home, *arguments):
         return python(home, "-m", "covey", *arguments)
 
-    agents = [await host.start(covey(host.name, "agent")) for host in (kitchen, cellar, stranger)]
+    agents = [await host.start(covey(host.name, "agent")) for host in (kitchen, cellar, outsider)]
     for agent in agents:
         await agent.read_until("started")
     for command in (
