@@ -48,7 +48,7 @@ _BACKLOG_STALL = 5.0
 """Seconds without progress after which a leaving node gives up on a peer's backlog. A peer that computes between two
 messages reads nothing meanwhile, but a suspended one must not hold up the exit for long."""
 _REPORT_AFTER = 2.0
-"""Seconds after which a leaving node says whose backlog it waits for."""
+"""Seconds after which a leaving node says whose backlog it waits for. A slow path adds its round trips."""
 _POLL_INTERVAL = 0.01
 """Seconds between checks of what a leaving node waits for. A program's exit waits for them, so this is short."""
 
@@ -154,10 +154,13 @@ class Shutdown:
         if not self._is_normal:
             await publication.drain()
             return
-        report = self._loop.call_later(_REPORT_AFTER, _report_backlogs, connections)
+        slowest = _slowest(connections, connections.table.peers)
+        report = self._loop.call_later(
+            _REPORT_AFTER + timeouts.CLOSING.at(slowest), _report_backlogs, connections
+        )
         try:
             await publication.drain()
-            stall_timeout = _BACKLOG_STALL + timeouts.STALL.at(_slowest(connections, connections.table.peers))
+            stall_timeout = _BACKLOG_STALL + timeouts.STALL.at(slowest)
             await publication.drain_backlogs(stall_timeout)
             await _drain_whispers(connections, stall_timeout)
         finally:

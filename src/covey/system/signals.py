@@ -42,7 +42,9 @@ def is_normal_end(error: BaseException | None) -> bool:
 
 def _comes_from_handler(error: BaseException) -> bool:
     """Return whether a signal's handler has raised an exception, as `lambda *_: sys.exit()` does."""
-    handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
+    installed = map(signal.getsignal, signal.valid_signals())
+    # `covey.blocking` wraps the program's handlers while it runs the event loop.
+    handlers = {getattr(getattr(one, "handler", one), "__code__", None) for one in installed}
     trace = error.__traceback__
     while trace is not None and trace.tb_frame.f_code not in handlers:
         trace = trace.tb_next

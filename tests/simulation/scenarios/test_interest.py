@@ -484,7 +484,7 @@ async def test_a_plain_socket_does_not_stand_for_a_solicited_subscriber(world, w
 # Faults
 
 
-@pytest.mark.parametrize("seconds", [0.6, 2, 15, 100])
+@pytest.mark.parametrize("seconds", [0.6, 2, 15, 100, 200])
 @pytest.mark.parametrize("protocol", [None, UDP], ids=["outage", "no datagrams"])
 @simulated
 async def test_a_first_message_during_an_outage_arrives_or_is_counted(world, seconds, protocol):
@@ -495,7 +495,7 @@ async def test_a_first_message_during_an_outage_arrives_or_is_counted(world, sec
         if protocol is UDP and seconds > 10:
             assert b.values == [1]
     await asyncio.sleep(20)
-    is_lost = seconds == 100 and protocol is None
+    is_lost = seconds == 200 and protocol is None
     assert (b.values, b.subscription.missed) == (([], 1) if is_lost else ([1], 0))
 
 
@@ -969,6 +969,7 @@ async def test_a_new_node_gets_recent_events_without_a_search_of_replaced_values
     decoded, columns = [], Batch.columns
     monkeypatch.setattr(Batch, "columns", lambda batch: decoded.append(batch) or columns(batch))
     dashboard = await start(world.host("dashboard", lan), small_mesh=small_mesh)
+    dashboard.started_at -= 1
     (_, events), (_, levels) = [await listen(dashboard, topic) for topic in ("event", "level")]
     await asyncio.sleep(3)
     assert (events, levels) == (["started"], [199])

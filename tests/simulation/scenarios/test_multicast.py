@@ -237,7 +237,7 @@ async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everyth
     studio = await Studio().start(world)
     studio.publisher.host.interface.bandwidth = 10 * MBIT
     await studio.burst(20 if wait else 100, 100_000, wait=wait)
-    await studio.publisher.exit()
+    await studio.publisher.fail()
     await asyncio.sleep(5)
     assert all(studio.missed()) != wait
     assert sum(studio.missed()) == studio.publisher.node.statistics().publish_dropped
@@ -249,7 +249,7 @@ async def test_a_publisher_that_leaves_waits_for_connections_that_take_turns_on_
     studio.publisher.host.interface.bandwidth = 10 * MBIT
     studio.publisher.host.interface.queue_size = 1_500_000
     await studio.burst(30, 100_000)
-    await studio.publisher.exit()
+    await studio.publisher.fail()
     await asyncio.sleep(5)
     assert all(studio.missed())
 
