@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import re
 import socket
 import ssl
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 from urllib.parse import urlsplit
 
 from msgspec.structs import force_setattr
@@ -47,8 +49,9 @@ class EtcdStore(Value):
     _hidden_fields: ClassVar = frozenset({"password"})
 
     endpoints: tuple[str, ...]
-    """`https://10.0.0.1:2379`, `10.0.0.1:2379` or `10.0.0.1`; servers of one cluster, tried in order. One string may
-    contain several, separated by commas. Without a scheme, a password or a certificate implies `https://`.
+    """`https://10.0.0.1:2379`, `10.0.0.1:2379` or `10.0.0.1`; servers of one cluster, of which the first to answer is
+    used. One string may contain several, separated by commas. Without a scheme, a password or a certificate implies
+    `https://`.
     """
     user: str = ""
     """Empty if the store needs none."""
@@ -107,6 +110,10 @@ _NAME_MISMATCH = (62, 63, 64)
 """OpenSSL's codes for certificates issued to another host, e-mail or IP address."""
 _NOT_VALID_NOW = (9, 10)
 """Its codes for certificates that are not yet valid, or expired."""
+_CERTIFICATE_ALERT = re.compile(r"alert (bad certificate|certificate|unknown ca)")
+"""Matches OpenSSL's text for the alerts with which a server refuses a client."""
+_RESETS = (errno.ECONNRESET, errno.EPIPE)
+_USE_TLS = "if it uses TLS, write https://"
 _RTT_SAMPLES = 4
 """Calls of which the fastest counts as the round trip, because a new connection or a login prolongs a single one."""
 SLOW_ROUND_TRIP = 2.0
@@ -207,7 +214,10 @@ class Gateway:
             async with timers.timeout(timeout), self.stream(path, request) as lines:
                 async for line in lines:
                     self._durations.append(clock() - started_at)
-                    return decode_object(line)
+                    response = decode_object(line)
+                    if "error" in response:  # A streaming call may fail after its status has been sent.
+                        raise _error_of(line, 200)
+                    return response
         except TimeoutError:
             raise ResourceError(self.url, f"no response within {timeout:.0f} s") from None
         raise ProtocolError(f"etcd: empty response to {path}")
@@ -230,16 +240,36 @@ class Gateway:
         except aiohttp.ClientConnectorCertificateError as error:
             raise self._certificate_error(error.certificate_error) from error
         except aiohttp.ClientSSLError as error:
-            advice = "if it has no TLS, write http://, which sends any password unencrypted"
+            advice = (
+                self._advice(error) or "if it has no TLS, write http://, which sends any password unencrypted"
+            )
             raise ResourceError(self.url, f"TLS has failed ({error.os_error})", advice=advice) from error
         except aiohttp.ClientPayloadError as error:
             raise ResourceError(self.url, "the connection broke") from error
         except aiohttp.ClientError as error:
-            raise ResourceError(self.url, str(error) or type(error).__name__) from error
+            reason = str(error) or type(error).__name__
+            raise ResourceError(self.url, reason, advice=self._advice(error)) from error
         except OSError as error:
             if isinstance(error, TimeoutError):
                 raise
             raise ResourceError.of(self.url, error) from error
+
+    def _advice(self, error: Exception) -> str:
+        """Return the likely remedy for a server that ends the connection; empty if none is known."""
+        import aiohttp
+
+        is_closed = (
+            isinstance(error, aiohttp.ServerDisconnectedError) or getattr(error, "errno", 0) in _RESETS
+        )
+        # With TLS 1.3, the server checks our certificate after the handshake, and its reset may overtake the alert.
+        is_closed_at_once = is_closed and not self._durations
+        if self.url.startswith("http:"):
+            return _USE_TLS if is_closed_at_once else ""
+        if not is_closed_at_once and not _CERTIFICATE_ALERT.search(str(error)):
+            return ""
+        if self._store.cert_file:
+            return f"check that it accepts the client certificate {self._store.cert_file} (cert_file, COVEY_ETCD_CERT)"
+        return "if it requires a client certificate, set COVEY_ETCD_CERT and COVEY_ETCD_KEY (cert_file, key_file)"
 
     def _certificate_error(self, error: Exception) -> ResourceError:
         """Return the error for a server's certificate that fails verification."""
@@ -323,7 +353,7 @@ def _keep_alive(response: ClientResponse) -> None:
 
 
 def _error_of(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | ProtocolError:
-    """Return the error for a response with a status other than 200."""
+    """Return the error for a response that reports a failure."""
     try:
         response = decode_object(body)
     except ProtocolError:
@@ -334,21 +364,26 @@ def _error_of(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | 
                 "etcd: its JSON gateway refuses a client certificate with a common name while authentication is "
                 "enabled; issue one without a CN"
             )
+        if status == 400 and b"HTTPS server" in body:
+            return ProtocolError(f"etcd: it refuses plain HTTP; {_USE_TLS}")
         return ProtocolError(
             f"etcd: unexpected HTTP status {status}; is this the address of etcd's JSON gateway?"
         )
+    if isinstance(response.get("error"), dict):  # Streaming calls, such as the renewal of a lease, nest it.
+        response = response["error"]
+    code = response.get("code", response.get("grpc_code"))
     reason = str(response.get("message") or response.get("error"))[:200]
-    if response.get("code") == _DENIED:
+    if code == _DENIED:
         return NotPermitted(f"etcd: {reason}")
     # A JWT becomes invalid when any user or role changes, but etcd does not report that as a failed authentication.
     needs_login = "user name is empty" in reason or "revision of auth store is old" in reason
-    if response.get("code") == _UNAUTHENTICATED or needs_login:
+    if code == _UNAUTHENTICATED or needs_login:
         return AuthenticationFailed(f"etcd: {reason}")
     if "has been compacted" in reason:
         return HistoryLost(reason)
     if "message larger than max" in reason:
         return ResponseTooLarge(f"etcd: {reason}")
-    if response.get("code") == _EXHAUSTED:
+    if code == _EXHAUSTED:
         return StoreFull(reason)
     return PeerRefused(reason)
 
@@ -359,6 +394,12 @@ def _load_client(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:
 
     if not tls:
         return None
+
+    def refuse_passphrase() -> NoReturn:
+        """Keep OpenSSL from prompting on the terminal at every attempt."""
+        remedy = f"decrypt it with `openssl pkey -in {store.key_file} -out FILE`"
+        raise OptionError("etcd", f"{store.key_file} (key_file, COVEY_ETCD_KEY) has a passphrase; {remedy}")
+
     files = store.ca_file
     try:
         context = ssl.create_default_context(cafile=store.ca_file or None)
@@ -366,7 +407,7 @@ def _load_client(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if store.cert_file:
             files = f"{store.cert_file} or {store.key_file}"
-            context.load_cert_chain(store.cert_file, store.key_file)
+            context.load_cert_chain(store.cert_file, store.key_file, refuse_passphrase)
     except OSError as error:
         raise OptionError("etcd", f"{files}: {error.strerror or error}") from error
     return context

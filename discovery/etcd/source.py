@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import deque
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from itertools import cycle
+from functools import partial
 from typing import Self
 
 from covey import timeouts, timers
 from covey.errors import CoveyError, PeerRefused
+from covey.internals import staggered_race
 from covey.logs import get_logger
 from covey.system.interface_watch import InterfaceWatch
 from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
@@ -42,6 +44,8 @@ from .wire import (
     watch_request,
 )
 
+_ATTEMPT_DELAY = 0.25
+"""Seconds that a server has to answer before the next one is tried too, as in RFC 8305."""
 _MIN_RETRY_DELAY = 0.2
 _MAX_RETRY_DELAY = 10.0
 """Maximum delay in seconds between attempts to reach the store. The delay doubles each time, with jitter. All nodes
@@ -185,45 +189,60 @@ class EtcdSource:
     # -- sessions
 
     async def _run(self) -> None:
-        """Try the cluster's servers round-robin until cancelled."""
+        """Use one server of the cluster after another until cancelled."""
+        urls = deque(self._store.endpoints)
         async with asyncio.TaskGroup() as tasks, InterfaceWatch(self._interfaces_changed.set):
             tasks.create_task(self._repeat_sightings(), name="etcd repeats")
-            for url in cycle(self._store.endpoints):
+            while True:
+                attempts = [partial(self._connect, url) for url in urls]
+                gateway, index, _ = await staggered_race(attempts, _ATTEMPT_DELAY)
                 started = self._now()
-                await self._use_server(url)
-                if url == self._store.endpoints[-1]:
+                if gateway is not None and index is not None:
+                    await self._use_server(gateway)
+                    urls.rotate(-index - 1)  # The server that has just failed comes last.
+                await self._stack.aclose()
+                if gateway is None or self._failures + 1 >= len(urls):
                     self._end_first_round()
                 if self._now() - started > _MAX_RETRY_DELAY:
                     self._failures = 0
                 await asyncio.sleep(_backoff(self._failures, _MAX_RETRY_DELAY))
                 self._failures += 1
 
-    async def _use_server(self, url: str) -> None:
-        """Use one server until it fails."""
-        # Nothing tells a slow path from a dead server. The first round is brief if there are others to try.
-        has_alternative = len(self._store.endpoints) > max(1, self._failures)
-        gateway = Gateway(self._store, url, 0.0 if has_alternative else SLOW_ROUND_TRIP)
+    async def _connect(self, url: str) -> Gateway:
+        """Log in at a server. If there are others to choose from, make sure that it answers and has a leader."""
         try:
-            self._gateway = await self._stack.enter_async_context(gateway)
+            gateway = await self._stack.enter_async_context(Gateway(self._store, url, SLOW_ROUND_TRIP))
+            if len(self._store.endpoints) > 1:
+                prefix = self._codec.prefix
+                await gateway.call(RANGE, range_request(prefix, prefix + b"\0", 1, 0))
+        except Exception as failure:
+            self._report_failure(url, failure)
+            raise
+        return gateway
+
+    async def _use_server(self, gateway: Gateway) -> None:
+        """Use one server until it fails."""
+        self._gateway = gateway
+        try:
             while True:
                 self._announced = ""
                 self._must_restart.clear()
                 self._renew_codec()
                 await run_until_one_ends(
-                    self._stay_registered(self._gateway),
-                    self._read_and_watch(self._gateway),
-                    self._wait_for_restart(),
+                    self._stay_registered(gateway), self._read_and_watch(gateway), self._wait_for_restart()
                 )
         except Exception as failure:
-            if isinstance(failure, CoveyError):
-                self._log_failure(url, failure)
-            else:
-                with self._contained:
-                    raise
+            self._report_failure(gateway.url, failure)
             self._gateway = None  # No goodbye can be sent until the next attempt.
-            await self._stack.aclose()
         finally:
             self.following.clear()
+
+    def _report_failure(self, url: str, failure: Exception) -> None:
+        if isinstance(failure, CoveyError):
+            self._log_failure(url, failure)
+            return
+        with self._contained:
+            raise failure
 
     async def _wait_for_restart(self) -> None:
         await self._must_restart.wait()

@@ -4,10 +4,12 @@ import asyncio
 from typing import Any
 
 import pytest
+from aiohttp import test_utils, web
 
 from covey import timeouts
 from covey.discovery.etcd import EtcdStore
 from covey.discovery.etcd.gateway import Gateway
+from covey.discovery.etcd.wire import AUTHENTICATE, KEEPALIVE, decode_ttl
 from covey.errors import UsageError
 
 
@@ -74,3 +76,32 @@ async def test_the_timeout_follows_the_measured_round_trip(monkeypatch):
         for _ in range(2):  # The first call relies on the assumption, and the second on the measurement.
             assert await gateway.call("/v3/kv/range", {}) == {}
         assert gateway.round_trip > 0.03
+
+
+@pytest.mark.parametrize(
+    ("status", "error"),
+    [
+        pytest.param(401, {"code": 16}, id="as etcd 3.5.30 sends it"),
+        pytest.param(401, {"grpc_code": 16, "http_code": 401}, id="with the older name of the code"),
+        pytest.param(200, {"code": 16}, id="after the status"),
+    ],
+)
+async def test_a_lease_is_renewed_after_the_token_has_expired(status, error):
+    tokens = iter(["expired", "valid"])
+
+    async def log_in(_request):
+        return web.json_response({"token": next(tokens)})
+
+    async def renew(request):
+        if request.headers["Authorization"] == "valid":
+            return web.json_response({"result": {"ID": "1", "TTL": "15"}})
+        return web.json_response(
+            {"error": {**error, "message": "etcdserver: invalid auth token"}}, status=status
+        )
+
+    application = web.Application()
+    application.add_routes([web.post(AUTHENTICATE, log_in), web.post(KEEPALIVE, renew)])
+    async with test_utils.TestServer(application) as server:
+        url = f"http://127.0.0.1:{server.port}"
+        async with Gateway(EtcdStore((url,), user="node", password="word"), url) as gateway:
+            assert decode_ttl(await gateway.call(KEEPALIVE, {"ID": "1"})) == 15

@@ -6,21 +6,32 @@ import asyncio
 import base64
 import json
 import logging
+import socket
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
+from cryptography.hazmat.primitives import serialization
 
+from covey import timeouts
 from covey.discovery.etcd import EtcdSource, EtcdStore, OpenRecords, SealedRecords
 from covey.discovery.etcd.gateway import Gateway
 from covey.discovery.etcd.wire import AUTHENTICATE, PUT, RANGE, VERSION, put_request
 from covey.discovery.medium import Announcement
 from covey.discovery.sighting import Sighting
-from covey.errors import AuthenticationFailed, OptionError, PeerRefused, ProtocolError, ResourceError
+from covey.errors import (
+    AuthenticationFailed,
+    CoveyError,
+    OptionError,
+    PeerRefused,
+    ProtocolError,
+    ResourceError,
+)
 from covey.security.mesh_seals import RecordSealer
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
@@ -531,3 +542,38 @@ async def test_a_jwt_is_renewed_after_another_user_was_added(tmp_path: Path) -> 
             await server.control("user", "add", "other:otherpw", user="root:rootpw")
             await gateway.call(PUT, put_request(b"/covey/1/record", b"", 0))
         assert await server.keys(user="root:rootpw") == ["/covey/1/record"]
+
+
+@pytest.mark.interop
+async def test_a_silent_cluster_member_is_not_waited_for(server, monkeypatch):
+    monkeypatch.setattr(timeouts, "ETCD_REQUEST", timeouts.Timeout(3600.0, 0))
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        store = EtcdStore((f"http://127.0.0.1:{silent.getsockname()[1]}", server.url), ttl=TTL)
+        async with asyncio.timeout(60), node(server.url, SightingLog(), uuid4(), store=store) as here:
+            await here.wait_started()
+    assert await server.keys() == []
+
+
+@pytest.mark.interop
+async def test_each_mistake_with_tls_names_its_remedy(tmp_path):
+    tls = make_certificates(tmp_path, "127.0.0.1")
+    encrypted = tmp_path / "encrypted.pem"
+    key = serialization.load_pem_private_key(tls.key.read_bytes(), None)
+    encryption = serialization.BestAvailableEncryption(b"word")
+    encrypted.write_bytes(
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    )
+    options = ["--client-cert-auth", "--trusted-ca-file", str(tls.ca)]
+    async with EtcdServer(tmp_path, tls=tls, options=options) as server:
+        trusting = partial(EtcdStore, (server.url,), ca_file=str(tls.ca))
+        mistakes = {
+            "https://": EtcdStore((server.url.replace("https", "http"),)),
+            "COVEY_ETCD_CERT": trusting(),
+            "has a passphrase; decrypt it": trusting(cert_file=str(tls.certificate), key_file=str(encrypted)),
+        }
+        for remedy, store in mistakes.items():
+            with pytest.raises(CoveyError, match=remedy):
+                async with Gateway(store, store.endpoints[0]) as gateway:
+                    await gateway.call(VERSION, {})
+            (finding,) = await check_etcd(store)
+            assert remedy in f"{finding.text} {finding.remedy}"
