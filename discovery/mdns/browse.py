@@ -20,7 +20,7 @@ from covey.unexpected import note, stop_task
 
 from ..interfaces import as_pins, check_pins
 from .constants import CLASS_IN, TYPE_PTR
-from .refresh import Refresher
+from .refresh import Refresher, is_local_name
 from .service import Service, ServiceEvent, ServiceEventKind, browsed_type, short_name, short_type
 from .zone import Zone
 
@@ -327,8 +327,9 @@ class ServiceWatcher:
             self._changed_again.discard(name)
             async with self._limit:
                 await info.async_request(zeroconf, _RESOLVE_TIMEOUT_MS)
-                if info.server and not info.addresses:  # Avahi reports IPv4 addresses only over IPv4
-                    await AddressResolverIPv4(info.server).async_request(zeroconf, _IPV4_TIMEOUT_MS)
+                host = (info.server or "").lower()
+                if is_local_name(host) and not info.addresses:  # Avahi reports IPv4 addresses only over IPv4
+                    await AddressResolverIPv4(host).async_request(zeroconf, _IPV4_TIMEOUT_MS)
                     info.load_from_cache(zeroconf)
             self._update_service(name, info)
             if rechecks:
@@ -381,14 +382,16 @@ class _RefreshingWatcher(ServiceWatcher):
 
     def _update_service(self, name: str, info: AsyncServiceInfo) -> None:
         super()._update_service(name, info)
-        if name in self._known:
+        # An unresolved instance is queried too, because its device stays silent while its pointer is a known answer.
+        if name in self._known or len(self._refresher) < _MAX_SERVICES:
             self._refresher.watch(name)
 
     def _update_from_cache(self, name: str) -> None:
         from zeroconf.asyncio import AsyncServiceInfo
 
         info = AsyncServiceInfo(self._full_type, name)
-        if info.load_from_cache(self._zone.zeroconf):
+        is_complete = info.load_from_cache(self._zone.zeroconf)
+        if is_complete or not is_local_name(info.server or ""):
             self._update_service(name, info)
 
 

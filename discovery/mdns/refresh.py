@@ -32,6 +32,11 @@ _MAX_RETRY_INTERVAL = 60.0
 """Seconds between queries for a dropped service, which does not announce itself when an outage of a switch ends."""
 
 
+def is_local_name(host: str) -> bool:
+    """Return whether mDNS resolves a host name. A service may also name a host in the ordinary DNS."""
+    return host.lower().endswith(".local.")
+
+
 @dataclass(slots=True)
 class _Retry:
     """The backoff of the queries for one service."""
@@ -61,6 +66,9 @@ class Refresher:
         self._on_present = on_present
         self._on_silent = on_silent
         self._retries: dict[str, _Retry] = {}
+
+    def __len__(self) -> int:
+        return len(self._retries)
 
     def watch(self, name: str) -> None:
         """Refresh the records of an instance, which is given by its full name."""
@@ -107,12 +115,15 @@ class Refresher:
             addresses = [record for host in hosts for record in self._valid(host, (TYPE_A, TYPE_AAAA), now)]
             records = ports + addresses + self._valid(name, (TYPE_TXT,), now)
             is_expiring = any(record.get_expiration_time(_REFRESH_PERCENT) <= now for record in records)
-            if addresses and not is_expiring:
+            is_resolved = bool(addresses) or any(not is_local_name(host) for host in hosts)
+            if is_resolved and not is_expiring:
                 self._retries[name] = _Retry()
             elif retry.due <= now / 1000:
                 retry.record_attempt(now / 1000)
                 questions += [(name, TYPE_SRV), (name, TYPE_TXT)]
-                questions += [(host, kind) for host in hosts for kind in (TYPE_A, TYPE_AAAA)]
+                questions += [
+                    (host, kind) for host in filter(is_local_name, hosts) for kind in (TYPE_A, TYPE_AAAA)
+                ]
 
             if ports:
                 self._on_present(name)

@@ -201,6 +201,8 @@ class Zone:
             self._requested = service
             self._weight = int.from_bytes(os.urandom(2))
         async with self._lock:
+            if not is_unique:
+                self.zeroconf.muted = _links(self.interfaces) - _running_links(self.interfaces)
             return await self._register(service)
 
     async def _register(self, service: Service) -> Service:
@@ -277,14 +279,16 @@ class Zone:
 
     async def _probe_again(self, service: Service, requested: Service) -> None:
         """Announce the service on the muted links, under another name if its own is taken (RFC 6762, section 8)."""
+        # Nobody hears a probe on a link without a carrier, so that stays muted until it has one.
+        probed = _running_links(self.interfaces)
         self.zeroconf.cache.async_remove_records(self.zeroconf.cached())
         if await self._is_taken(service, rounds=_PROBE_ROUNDS_ON_NEW_LINK):
             self.zeroconf.drop_delayed_answers()
             goodbye = await self.responder.async_unregister_service(self._info(service))
             await goodbye
-            self.zeroconf.muted.clear()
+            self._unmute(probed)
         else:
-            self.zeroconf.muted.clear()
+            self._unmute(probed)
             await self._announce(self._info(service))
             if await self._wins_conflict(service):
                 return
@@ -294,6 +298,13 @@ class Zone:
             service.name,
             renamed.name,
         )
+
+    def _unmute(self, probed: set[int]) -> None:
+        """Answer on the links that were probed, unless they have lost their carrier meanwhile."""
+        self.zeroconf.muted -= probed & _running_links(list_interfaces())
+
+    def _needs_probe(self) -> bool:
+        return not self.zeroconf.muted.isdisjoint(_running_links(self.interfaces))
 
     async def _watch_interfaces(self) -> None:
         """Adapt to changes of interfaces and addresses."""
@@ -317,7 +328,7 @@ class Zone:
         new_links = {row.index for row in interfaces if row not in self.interfaces}
         self.interfaces = interfaces
         has_same_addresses = self.service is None or self.service.addresses == self._addresses()
-        if is_same and (has_same_addresses or not interfaces):
+        if is_same and (has_same_addresses or not interfaces) and not self._needs_probe():
             return
         if self.service is not None and interfaces:
             await self._move_service(self.service, new_links)
@@ -332,10 +343,10 @@ class Zone:
         service = replace(service, addresses=self._addresses(), properties=properties)
         self.service = service
         if self._requested is not None:
-            self.zeroconf.muted |= new_links
+            self.zeroconf.muted = (self.zeroconf.muted | new_links) & _links(self.interfaces)
         self.zeroconf.registry.async_update(self._info(service))
         await self.zeroconf.use(self.interfaces)
-        if self._requested is not None and self.zeroconf.muted:
+        if self._requested is not None and self._needs_probe():
             await self._probe_again(service, self._requested)
         else:
             await self._announce(self._info(service))
@@ -461,6 +472,15 @@ def names_for(name: str) -> Iterator[str]:
 def _assigned(rows: Sequence[Interface]) -> tuple[Interface, ...]:
     """Leave out tentative addresses, because zeroconf tries only once to bind to an address."""
     return tuple(row for row in rows if not row.is_tentative)
+
+
+def _links(rows: Sequence[Interface]) -> set[int]:
+    return {row.index for row in rows}
+
+
+def _running_links(rows: Sequence[Interface]) -> set[int]:
+    """Return the indexes of the interfaces that have a carrier, or need none."""
+    return {row.index for row in rows if row.has(Flag.RUNNING) or row.has(Flag.LOOPBACK)}
 
 
 def _full_name(service: Service) -> str:
