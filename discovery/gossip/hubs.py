@@ -115,14 +115,23 @@ class HubChoice:
     def __init__(self) -> None:
         self.found: dict[SocketAddress, float] = {}
         """The addresses of the name, and when a name server last returned each."""
+        self.latest: tuple[SocketAddress, ...] = ()
+        """The addresses in the latest answer."""
         self.connected: set[SocketAddress] = set()
+        self.failed: set[SocketAddress] = set()
+        """The addresses at which a connection has failed or ended since that answer."""
         self._skipped: dict[SocketAddress, tuple[float, Backoff]] = {}
         """For each skipped address, when the skip ends, and the length of the next one."""
         self._tries = _FIRST_TRIES
 
     def answer(self, addresses: Iterable[SocketAddress], now: float) -> None:
         """Store the answer of a name server, which may be only a part of the list."""
-        self.found |= dict.fromkeys(addresses, now)
+        self.latest = tuple(addresses)
+        # An address that fails and is no longer listed may soon belong to a machine of another mesh.
+        for address in self.failed - self.connected:
+            self.found.pop(address, None)
+        self.failed.clear()
+        self.found |= dict.fromkeys(self.latest, now)
         self.found = {address: seen for address, seen in self.found.items() if now - seen < _ADDRESS_TTL}
 
     def skip(self, address: SocketAddress, now: float) -> None:
@@ -381,7 +390,7 @@ class HubConnections:
                 delay = backoff.next_delay()
                 visit_at = inf
             if now >= visit_at:
-                self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
+                self._connect(random.choice(choice.latest), choice, is_visit=True)
                 visit_at = inf
                 visit_delay = visits.next_delay()
             due = min(choice.next_timeout(now), visit_at)
@@ -467,9 +476,11 @@ class HubConnections:
                 self._core.remote_disconnected(client.number)
                 self._flush()
                 choice.connected.discard(client.address)
+                choice.failed.add(client.address)
                 self._on_disconnect()
                 self._wake_waiters()
             elif isinstance(event, Retried):
+                choice.failed.add(client.address)
                 self._attempt_failed(choice)
 
     def _start_session(self, client: _Client, metadata: Mapping[str, bytes]) -> None:

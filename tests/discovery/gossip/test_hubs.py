@@ -55,3 +55,13 @@ def test_hubs_in_dns_replace_former_ones() -> None:
     assert choice.wanted(400.0) == [at(1), at(2), at(8), at(9)]
     choice.connected |= {at(8), at(9)}
     assert choice.wanted(401.0) == [at(8), at(9)]
+
+
+def test_a_failed_address_is_dropped_once_dns_omits_it() -> None:
+    choice = HubChoice()
+    choice.answer([at(1), at(2), at(3), at(4)], 0.0)
+    choice.failed = {at(1), at(2), at(3)}
+    choice.connected = {at(3)}
+    choice.answer([at(2)], 1.0)
+    assert choice.found.keys() == {at(2), at(3), at(4)}
+    assert choice.wanted(1.0) == [at(3), at(2), at(4)]
