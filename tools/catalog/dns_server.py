@@ -11,6 +11,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 from covey import timers
@@ -20,6 +21,7 @@ from covey.logs import get_logger
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.wire import is_loopback
 from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
+from covey.system.datagrams import answer_datagram, report_destinations
 from covey.system.descriptors import closing_on_error
 from covey.system.readers import socket_watcher
 from covey.system.servers import start_server, streams
@@ -34,7 +36,6 @@ QUERY_TIMEOUT = 10.0
 """Timeout in seconds for a TCP client to send its next query and read the response."""
 RATE = 100.0
 """Uncached queries per second, per source. This is above the handshake rate, as a resolver serves many clients."""
-_MAX_DATAGRAM_SIZE = 65_535
 _NAME_CHECK_INTERVAL = 1.0
 """Seconds between searches for names that collide, while the catalog changes."""
 
@@ -185,6 +186,7 @@ def _udp_socket(family: int, address: tuple[Any, ...]) -> socket.socket:
     with closing_on_error(sock):
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        report_destinations(sock)
         sock.bind(address)
     return sock
 
@@ -207,6 +209,4 @@ class _Datagrams:
 
     def _answer(self) -> None:
         with suppress(OSError):  # If the socket is full, the client retries.
-            query, source = self._sock.recvfrom(_MAX_DATAGRAM_SIZE)
-            if response := self._server.respond(query, source[0], is_datagram=True):
-                self._sock.sendto(response, source)
+            answer_datagram(self._sock, partial(self._server.respond, is_datagram=True))

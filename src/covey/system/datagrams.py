@@ -11,7 +11,9 @@ import socket
 import struct
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from ipaddress import IPv6Address
 from typing import Any, Final
 
 _IS_LINUX: Final = sys.platform == "linux"
@@ -36,6 +38,7 @@ _SIOCGSTAMPNS: Final = 0x8907
 _SO_RCVBUFFORCE: Final = 33
 _IP_MULTICAST_ALL: Final = 49
 _IPV6_MULTICAST_ALL: Final = 29
+_IP_PKTINFO: Final = 8
 _IP_RECVERR: Final = 11
 _IPV6_RECVERR: Final = 25
 
@@ -53,7 +56,11 @@ _MAX_DATAGRAM_SIZE: Final = 65_535
 _SEGMENT: Final = struct.Struct("@H")
 _RUN_SIZE: Final = struct.Struct("@i")
 _ANCILLARY: Final = 64
-"""Size of the ancillary buffer for one integer and its header."""
+"""Size of the ancillary buffer for one integer or address, and its header."""
+_IPV4_INFO: Final = struct.Struct("@i4s4s")
+"""`struct in_pktinfo`: the interface index, the local address, and the destination in the header."""
+_IPV6_INFO: Final = struct.Struct("@16si")
+"""`struct in6_pktinfo`: the local address, and the interface index."""
 _STAMP: Final = struct.Struct("@ll")
 _MAX_AGE: Final = 0.25
 """The most seconds that a datagram counts as having waited. Its timestamp is by the system clock, which may have been
@@ -81,6 +88,44 @@ def receive(sock: socket.socket) -> tuple[bytes, int, Any]:
         if level == _SOL_UDP and kind == _UDP_GRO and len(value) >= _RUN_SIZE.size:
             return data, _RUN_SIZE.unpack_from(value)[0], where
     return data, 0, where
+
+
+def report_destinations(sock: socket.socket) -> None:
+    """Have Linux report at which local address each datagram arrives, for `answer_datagram`."""
+    if sys.platform == "linux":
+        if sock.family == socket.AF_INET6:
+            _try_option(sock, socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        else:
+            _try_option(sock, socket.IPPROTO_IP, _IP_PKTINFO, 1)
+
+
+def answer_datagram(sock: socket.socket, respond: Callable[[bytes, str], bytes | None]) -> None:
+    """Read a datagram, and send the response from the address that was asked, since clients accept no other.
+
+    Args:
+        respond: takes the data and the sender's host, and returns the response, if any.
+
+    Raises:
+        OSError: no datagram is waiting, or the socket failed.
+    """
+    if sys.platform == "win32" or not _IS_LINUX:
+        data, where = sock.recvfrom(_MAX_DATAGRAM_SIZE)
+        if response := respond(data, where[0]):
+            sock.sendto(response, where)
+        return
+    data, ancillary, _, where = sock.recvmsg(_MAX_DATAGRAM_SIZE, _ANCILLARY)
+    if response := respond(data, where[0]):
+        source = [(level, kind, _as_source(level, info)) for level, kind, info in ancillary]
+        sock.sendmsg([response], source, 0, where)
+
+
+def _as_source(level: int, info: bytes) -> bytes:
+    """Return packet information without its interface, so that the routes choose one. A link-local address needs it."""
+    if level == socket.IPPROTO_IP:
+        _, local, destination = _IPV4_INFO.unpack(info)
+        return _IPV4_INFO.pack(0, local, destination)
+    local, index = _IPV6_INFO.unpack(info)
+    return _IPV6_INFO.pack(local, index if IPv6Address(local).is_link_local else 0)
 
 
 def can_send_runs(sock: socket.socket) -> bool:
