@@ -26,7 +26,7 @@ UNSUPPORTED_OPTIONS = {
     "subscribe, unsubscribe": "use the methods `subscribe()` and `unsubscribe()`",
     "rcvmore, events, fd, type, thread_safe": "a whole message is received at once; `await` replaces polling",
     "last_endpoint": "use what `bind()` returns",
-    "rcvtimeo, sndtimeo": "use `async with asyncio.timeout(SECONDS)` around any call",
+    "rcvtimeo, sndtimeo": "pass `timeout=SECONDS` in covey.blocking, or use `async with asyncio.timeout(SECONDS)`",
     "ipv4only": "use `ipv6`, its opposite",
     "tcp_accept_filter": "an authenticator sees the address of every peer",
     "ipc_filter_pid, ipc_filter_uid, ipc_filter_gid": "an authenticator sees `localhost:UID:GID:PID`",

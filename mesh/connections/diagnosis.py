@@ -251,7 +251,8 @@ def why_unreached(endpoint: str, failure: OSError | None, *, has_hub: bool) -> s
         return REFUSED
     if endpoint.startswith("tcp://169.254."):
         return _why_unreached_on_link()
-    if failure.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL):
+    # EHOSTUNREACH is not among these, because it is how firewalld rejects a connection.
+    if failure.errno in (errno.ENETUNREACH, errno.EADDRNOTAVAIL):
         if endpoint.startswith("tcp://["):
             return f"has only an IPv6 address, which this machine cannot reach{seed}"
         return f"is on a network to which this machine has no route{seed}"

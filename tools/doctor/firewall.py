@@ -218,6 +218,8 @@ def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
             verdict = Verdict.FAULT
         elif protocol == "udp":
             what = f"UDP to ports {node_ports}, where nodes exchange announcements"
+            if any(chain.drops_replies for chain in found):
+                verdict = Verdict.FAULT  # Otherwise nodes still meet those that they have asked themselves.
         else:
             what = f"TCP to ports {node_ports}, where nodes accept connections"
             verdict = Verdict.FAULT

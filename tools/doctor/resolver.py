@@ -97,7 +97,7 @@ def resolver_lines(
         return _resolved_lines(setup or Setup(link_servers=("DHCP",)), server, domain)
     if _DOCKER_RESOLVER in servers:
         return "Docker's resolver cannot route one domain: set up the resolver of the host, and run the doctor there"
-    line = f"write the line `server=/{domain}/{host}#{port}` to"
+    line = f"write the lines `server=/{domain}/{host}#{port}` and `rebind-domain-ok=/{domain}/` to"
     if not any(ip.startswith("127.") or ip == "::1" for ip in servers):
         return (
             f"install dnsmasq, {line} /etc/dnsmasq.d/covey.conf, restart dnsmasq, and put"

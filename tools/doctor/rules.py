@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from covey.values import Value
 
 _Value = str | int | tuple[str | int, ...]
@@ -29,7 +31,7 @@ _BROADCAST_MAC: Final = "ff:ff:ff:ff:ff:ff"
 
 
 class SamplePacket(Value):
-    """The first packet of a new connection or flow."""
+    """The first packet of a new connection or flow, or a reply in an established one."""
 
     protocol: str
     """udp, tcp or arp."""
@@ -47,6 +49,7 @@ class SamplePacket(Value):
     """MAC of the other end; empty for unknown."""
     purpose: str = ""
     """What a fixed port other than those of discovery is for."""
+    is_reply: bool = False
 
     @property
     def family(self) -> str:
@@ -115,6 +118,8 @@ def value_of(left: object, packet: SamplePacket) -> _Value | None:
         return _meta(str(meta.get("key")), packet)
     if isinstance(state := left.get("ct"), dict):
         known = {"state": "new", "status": "", "direction": "original", "protocol": packet.protocol}
+        if packet.is_reply:
+            known |= {"state": "established", "direction": "reply"}
         return known.get(str(state.get("key")))  # A sample packet has no earlier marks or state.
     if isinstance(route := left.get("fib"), dict):
         return _address_type(route, packet)
@@ -247,6 +252,8 @@ class BlockingChain(Value):
     """Such as `inet filter input`."""
     is_policy: bool
     """Whether the chain's policy drops it, because no rule accepts it."""
+    drops_replies: bool = False
+    """Whether it also drops such packets when they belong to an established flow."""
 
     @property
     def what(self) -> tuple[str, str, int, str]:
@@ -279,12 +286,11 @@ def blocking_chains(ruleset: str, packets: Iterable[SamplePacket]) -> list[Block
                 if not _applies(chain, family, packet):
                     continue
                 where = f"{family} {name} {chain.get('name')}"
+                drops = _DROP_VERDICTS | {_END} if chain.get("policy") == "drop" else _DROP_VERDICTS
                 outcomes = _follow(table, str(chain.get("name")), packet)
-                is_policy = _END in outcomes
-                if chain.get("policy") == "drop":
-                    outcomes.discard(_END)
-                if outcomes <= _DROP_VERDICTS:
-                    blocker = BlockingChain(packet, where, is_policy)
+                if outcomes <= drops:
+                    for_reply = _follow(table, str(chain.get("name")), replace(packet, is_reply=True))
+                    blocker = BlockingChain(packet, where, _END in outcomes, drops_replies=for_reply <= drops)
                     found.setdefault(blocker.what, blocker)
     return list(found.values())
 
@@ -328,7 +334,7 @@ def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> s
         return {_END}
     outcomes: set[str] = set()
     for statements in table.rules.get(name, ()):
-        if _is_presumably_for_established(statements):
+        if not packet.is_reply and _is_presumably_for_established(statements):
             continue
         results = [statement_matches(statement, packet, table.sets) for statement in statements]
         if False in results:

@@ -88,7 +88,8 @@ async def _find_inviter(
             "there, or open one TCP port and run: covey invite --port PORT"
         )
     raise InviterUnreachable(
-        f"this network has no invitation with a code that begins with {number}; run `covey invite` on a member"
+        f"no invitation with a code that begins with {number} was found on this network; run `covey invite` on a "
+        "member; if that is waiting already, a firewall may drop UDP port 5353: run `covey doctor` on both machines"
     )
 
 

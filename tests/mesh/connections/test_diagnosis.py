@@ -143,3 +143,10 @@ async def test_a_slow_start_does_not_run_the_diagnosis_early(loopback, monkeypat
     monkeypatch.setattr("covey.mesh.runtime.configured_media", slow_media)
     async with Node(interface=loopback, secret=OURS):
         assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+
+
+@pytest.mark.parametrize(
+    ("code", "cause"), [(errno.EHOSTUNREACH, "firewall"), (errno.ENETUNREACH, "no route")]
+)
+def test_a_rejection_is_told_from_a_missing_route(code, cause):
+    assert cause in diagnosis.why_unreached("tcp://10.0.0.2:5", OSError(code, "no"), has_hub=False)

@@ -194,3 +194,17 @@ _JSON = st.recursive(
 def test_no_ruleset_raises_an_exception(value: object) -> None:
     assert isinstance(blocking_chains(json.dumps({"nftables": value}), (BEACON, SYN)), list)
     assert isinstance(blocking_chains(json.dumps(value), (BEACON, SYN)), list)
+
+
+@pytest.mark.parametrize(
+    ("first_rule", "drops_replies"),
+    [
+        ([port("udp", 5670), ACCEPT], True),
+        ([equal("ct", "state", ["established", "related"], "in"), ACCEPT], False),
+        ([{"xt": {"type": "match", "name": "conntrack"}}, ACCEPT], False),
+    ],
+)
+def test_only_a_chain_without_connection_tracking_drops_replies(first_rule, drops_replies):
+    announcement = SamplePacket("udp", 26700, "10.0.0.2", "10.0.0.1", "eth0")
+    (found,) = blocking_chains(ruleset(first_rule, policy="drop"), [announcement])
+    assert found.drops_replies == drops_replies
