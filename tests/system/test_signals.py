@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from covey.system.signals import StopSignals
+from covey.system.signals import StopSignals, is_normal_end
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGHUP")
@@ -25,3 +25,27 @@ async def test_a_closing_terminal_does_not_cancel_the_cleanup(first):
 
     with StopSignals([]) as stop:
         assert await asyncio.create_task(stop.run(main())) == "cleaned up"
+
+
+@pytest.mark.parametrize(
+    ("error", "is_normal"),
+    [
+        (None, True),
+        (SystemExit(), True),
+        (SystemExit(1), False),
+        (KeyboardInterrupt(), False),
+        (OSError(), False),
+    ],
+)
+def test_only_a_finished_program_ends_normally(error, is_normal):
+    assert is_normal_end(error) == is_normal
+
+
+def test_an_exit_from_the_handler_of_a_signal_is_no_normal_end():
+    previous = signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    try:
+        with pytest.raises(SystemExit) as raised:
+            signal.raise_signal(signal.SIGTERM)
+        assert not is_normal_end(raised.value)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
