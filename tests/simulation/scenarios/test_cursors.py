@@ -267,7 +267,7 @@ async def test_a_publisher_that_leaves_a_slow_subscriber_behind_tells_it_the_cou
     await publisher.run(publisher.node.last_words("status", "offline", always=True))
     subscriber.host.interface.bandwidth = 1e6
     await publish(publisher, "t", [bytes(20_000)] * 300)
-    await publisher.exit()
+    await publisher.fail()
     await asyncio.sleep(15)
     assert received[-1].value == "offline"
     assert 0 < subscription.missed == 301 - len(received) == publisher.node.statistics().publish_dropped

@@ -206,6 +206,7 @@ async def test_a_viewer_adds_nothing_to_the_losses(world, viewer, flushes, fault
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")
 async def test_a_plain_socket_that_disconnects_midway_is_reported(world, caplog):
     site = await Site(world).start()
     program = world.host("zmq", site.lan).process("zmq")
@@ -250,4 +251,4 @@ async def test_the_names_of_topics_are_released_with_their_messages(world):
     for job in range(300):
         await site.uploader.run(site.node.publish(f"jobs/{job}", "done", wait=True))
         await asyncio.sleep(5)
-    assert len(site.node._running.topics.publication._newcomers._topics) < 20
+    assert len(site.node._running.topics.publication._newcomers._topics) < 40  # Those of 200 s.
