@@ -111,6 +111,7 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     from covey.discovery.seeds import SEED_PORT
     from covey.tools.doctor.diagnose_host import diagnose_host
     from covey.tools.doctor.facts import PortNeeds, Verdict, portable, worst
+    from covey.tools.doctor.meeting import check_meeting
     from covey.tools.doctor.network import examine_network
     from covey.tools.doctor.probe_host import inspect_host, look_up
 
@@ -127,7 +128,10 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     own, localhost = await asyncio.gather(look_up(host.host_name), look_up("localhost"))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)
     if not host.port_error and not host.selection_error and host.used:
-        findings, heard = await examine_network(ours, peer, wait, host)
+        findings, lan = await examine_network(ours, peer, wait, host)
+        heard = lan.covey_nodes
+        if worst([*findings, *ours.membership]) is not Verdict.FAULT:
+            findings += await check_meeting(options, ours, host, lan)
     else:
         findings = diagnose_host(host)
         heard = 0

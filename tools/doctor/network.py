@@ -72,8 +72,8 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
 
 async def examine_network(
     ours: OwnMesh, peer: str | None, wait: float, host: HostFacts
-) -> tuple[list[Finding], int]:
-    """Listen on the LAN, and probe `peer` and some neighbours. Return all findings, and the number of nodes heard.
+) -> tuple[list[Finding], LanFacts]:
+    """Listen on the LAN, and probe `peer` and some neighbours. Return all findings, and what was heard.
 
     The findings include those about the host, because only its neighbours show whether an odd route works.
     """
@@ -107,7 +107,7 @@ async def examine_network(
         if has_several_links():  # Probes follow the routes, so they would fail where nodes connect.
             others = tuple(other for other in others if not is_automatic(other.address))
         paths = await probe_neighbours(others, listener, used, host.mtus)
-        return findings + diagnose_neighbour_paths(paths, findings), facts.covey_nodes
+        return findings + diagnose_neighbour_paths(paths, findings), facts
 
 
 async def _listen(listener: BeaconListener, wait: float, *, has_peer: bool) -> LanFacts:

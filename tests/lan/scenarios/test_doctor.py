@@ -304,7 +304,21 @@ async def test_a_firewall_that_blocks_incoming_tcp(lan: LanFactory) -> None:
     found = await doctor(host)
     remedy = found.says("firewall", "fault", "inet own input", "no rule that accepts TCP")["remedy"]
     host.shell(remedy)
+    found = await doctor(host)
+    host.shell(found.says("firewall", "fault", "where nodes exchange announcements")["remedy"])
     assert (await doctor(host)).faults() == set()
+
+
+async def test_a_host_that_hears_members_but_meets_none(lan):
+    first, second = lan(2).hosts
+    agent = await second.start([*COVEY, "agent", "--json", "--trust", "open"])
+    await agent.read_json(event="started")
+    assert (await doctor(first, "--trust", "open", wait=2.5)).faults() == set()
+    # The rule is on the other host, so that the doctor cannot read it.
+    second.drop(100, match="udp dport != 5670")
+    found = await doctor(first, "--trust", "open", wait=2.5)
+    found.says("neighbours", "fault", second.address, "met none")
+    assert found.status == 1
 
 
 async def test_an_address_that_another_host_has_too(lan: LanFactory) -> None:
