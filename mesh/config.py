@@ -23,6 +23,7 @@ from .headers import (
     MAX_FRAME_SIZE,
     MAX_HEADERS,
     MAX_HELLO,
+    MAX_SILENCE,
     MAX_STRING,
     SEALED_GROUP_PREFIX,
 )
@@ -276,6 +277,12 @@ def checked_timings(evasive: float | None, expired: float | None) -> Timings:
     """Return the timeouts; None is the default. Raises OptionError unless 0 < evasive <= expired."""
     check_duration("expired", expired, above=0)
     check_duration("evasive", evasive, above=0)
+    if (expired or 2 * (evasive or 0)) > MAX_SILENCE:
+        _log.warning(
+            "%s is too long: peers drop this node after %g s of silence, unless they have a longer timeout themselves",
+            f"expired={expired:g}" if expired else f"evasive={evasive:g}",
+            MAX_SILENCE,
+        )
     try:
         if expired is not None:
             suspect = min(EVASIVE_AFTER, expired / 2) if evasive is None else evasive

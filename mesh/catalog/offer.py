@@ -420,11 +420,13 @@ class Offer:
     def _addresses_changed(self) -> None:
         """Stop announcing lost addresses. New ones are announced once their check has passed."""
         hosts = self._hosts
+        lost = [host for host in self._passing if host not in hosts]
         self._health = {host: self._health.get(host) or _Health() for host in hosts}
         if self._settings.check == "none":
             for health in self._health.values():
                 health.record(None, self._settings)
-        self._conclude(self.problem or f"it has not been checked at {hosts[0]} yet")
+        reason = f"its address {lost[0]} is gone" if lost else f"it has not been checked at {hosts[0]} yet"
+        self._conclude(self.problem or reason)
         self._announce()
 
     # -- announcements

@@ -95,6 +95,7 @@ class Caller:
         failed: number of calls without an answer.
         late: number of answers that arrived after their call had ended.
         schedulers: one for the calls of each service, and one for each `map`.
+        describe_missing: returns which known nodes have not been reached, since they may offer a service.
     """
 
     def __init__(
@@ -108,6 +109,7 @@ class Caller:
         self.providers = Providers()
         self._may_call = may_call
         self._is_own = is_own
+        self.describe_missing: Callable[[], str] = str
         self.sender = sender
         self.made = 0
         self.failed = 0
@@ -285,7 +287,9 @@ class Caller:
             reason = f"only this node offers the service {service!r}, and {NOT_ITSELF}"
             return NoService(service, reason=reason)
         error = NoService(service, "" if peer is None else peer.name)
-        error.args = (original_text(error) + self.suggestion(service, peer),)
+        missing = self.describe_missing() if peer is None else ""
+        caveat = f"; {missing}" if missing else ""
+        error.args = (original_text(error) + caveat + self.suggestion(service, peer),)
         return error
 
     def suggestion(self, service: str, peer: Peer | None = None) -> str:

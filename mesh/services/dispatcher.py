@@ -20,6 +20,7 @@ from ..peer import Peer
 from .client import Caller
 from .messages import (
     CANCELLED,
+    FAILED,
     Ack,
     Answer,
     Clock,
@@ -312,15 +313,21 @@ class ServiceDispatcher:
             if isinstance(message, Piece):
                 raise ProtocolError("a piece contains another")
         except ProtocolError as error:
-            # The message is lost, so its call ends on both sides instead of waiting for it.
-            failure = Failure(piece.number, CANCELLED, str(error))
-            if piece.is_reply:
-                self.caller.handle_failure(peer, failure)
-                self._sender.send(peer.uuid, Forget(piece.number))
-            else:
-                self._sender.send(peer.uuid, failure)
-            return
-        self._handle(peer, message)
+            self._fail_call(peer, piece, Failure(piece.number, CANCELLED, str(error)))
+        except MemoryError:
+            what, whose = ("answer", "caller") if piece.is_reply else ("request", "provider")
+            reason = f"the {what} does not fit into the {whose}'s memory"
+            self._fail_call(peer, piece, Failure(piece.number, FAILED, reason))
+        else:
+            self._handle(peer, message)
+
+    def _fail_call(self, peer: Peer, piece: Piece, failure: Failure) -> None:
+        """End the call of a lost message on both sides, so that neither waits for it."""
+        if piece.is_reply:
+            self.caller.handle_failure(peer, failure)
+            self._sender.send(peer.uuid, Forget(piece.number))
+        else:
+            self._sender.send(peer.uuid, failure)
 
     def _handle_offers(self, peer: Peer, offers: Offers) -> None:
         self._members.set_details(peer.uuid, offers.details)

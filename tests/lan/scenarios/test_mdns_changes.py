@@ -11,7 +11,10 @@ import pytest
 
 import covey
 from covey.discovery.mdns import MdnsSource
+from covey.discovery.mdns.zone import Zone
 from covey.discovery.medium import Announcement
+from covey.system.interface import Flag
+from covey.system.interfaces import list_interfaces
 from tests.lan.avahi import avahi_browse, start_avahi
 from tests.lan.scenarios.test_mdns import ADVERTISE, covey_mdns
 from tests.waiting import until
@@ -171,3 +174,65 @@ async def test_queries_go_on_after_a_silent_start_unless_a_node_has_peers(lan, p
                 await until(lambda: has_peers.called)
                 await asyncio.sleep(1.5)
                 assert not sightings
+
+
+@pytest.mark.interop
+async def test_a_cable_that_is_plugged_in_during_a_probe_takes_no_name(lan, monkeypatch):
+    laptop, established = lan(2).hosts
+    start_avahi(established)
+    resident = await established.start(
+        ["stdbuf", "-oL", "avahi-publish", "-s", "Kitchen", "_http._tcp", "80"]
+    )
+    listing = await avahi_browse(established, "_http._tcp")
+    await listing.read_until("=;eth0;IPv4;Kitchen;")
+    laptop.cut(carrier=True)
+    is_taken = Zone._is_taken
+
+    async def plug_in_after_probing(*arguments, **options):
+        result = await is_taken(*arguments, **options)
+        await asyncio.to_thread(laptop.heal)
+        return result
+
+    monkeypatch.setattr(Zone, "_is_taken", plug_in_after_probing)
+    with laptop.inside():
+        await until(lambda: not any(row.has(Flag.RUNNING) for row in list_interfaces() if row.name == "eth0"))
+        async with covey.advertise("Kitchen", "_http._tcp", 8080), covey.browse("_http._tcp") as browser:
+            await until(lambda: ports(browser) == {"Kitchen": 80, "Kitchen-2": 8080})
+    assert "collision" not in resident.errors()
+
+
+SPARSE = """
+import sys
+from zeroconf import DNSPointer, IPVersion, ServiceInfo, Zeroconf
+class Responder(Zeroconf):
+    is_asleep = True
+    def async_send(self, out, *args, **kwargs):
+        if self.is_asleep:
+            out.answers[:] = [answer for answer in out.answers if isinstance(answer[0], DNSPointer)]
+            out.additionals.clear()
+        super().async_send(out, *args, **kwargs)
+responder = Responder([sys.argv[1]], ip_version=IPVersion.V4Only)
+responder.register_service(ServiceInfo(
+    "_http._tcp.local.", "Wiki._http._tcp.local.", 443, parsed_addresses=sys.argv[3:], server=sys.argv[2]
+))
+input()
+responder.is_asleep = False
+input()
+"""
+"""A device that sends only its pointer until it gets a line of input."""
+
+
+@pytest.mark.parametrize("host", ["wiki.local.", "wiki.example.org."])
+async def test_a_service_that_could_not_be_resolved_is_listed_later(lan, host):
+    here, there = lan(2).hosts
+    addresses = (there.address,) if host.endswith(".local.") else ()
+    device = await there.start([sys.executable, "-c", SPARSE, there.address, host, *addresses])
+    with here.inside():
+        async with covey.browse("_http._tcp") as browser:
+            await until(lambda: browser._watcher._resolving)
+            await until(lambda: not browser._watcher._resolving)
+            assert browser.services == []
+            await device.write("wake\n")
+            await until(lambda: browser.services)
+            (service,) = browser.services
+    assert (service.host, service.port, service.addresses) == (host, 443, addresses)

@@ -27,7 +27,7 @@ async def test_isolated_clients_learn_of_each_other_and_why_they_do_not_meet(rem
         unreached = await nodes[1].ask("unreached")
     ((place, why),) = unreached.items()
     assert place.startswith(f"tcp://{others[1].address}:")
-    assert "client isolation" in why or "no route" in why
+    assert "client isolation" in why
 
 
 async def reason_at(node):

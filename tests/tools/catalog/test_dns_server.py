@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 from contextlib import ExitStack
 from types import SimpleNamespace
 
@@ -122,3 +123,12 @@ async def test_a_machine_that_hides_the_port_of_another_is_logged(caplog):
         server._zone.warn_of_shadowed_ports()
     (warning,) = caplog.messages
     assert "redis.lab.internal does not lead to the port on redis2" in warning
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the address that was asked")
+@pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.53", "::1"])
+async def test_the_answer_comes_from_the_address_that_was_asked(address):
+    server = DnsServer([TcpAddress("*", free_port())], "lab.internal")
+    async with server.serving(CATALOG) as (place,):
+        response = await dns.asyncquery.udp(QUERY, address, 60, place.port)
+    assert str(response.answer[0][0]) == "10.0.0.1"
