@@ -620,6 +620,9 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
     subscription, received = await listen(subscriber, "")
     if has_slow_peer:
         await start_slow_subscriber(world, lan)
+    waits_for_backlog = has_slow_peer and not has_failed
+    if waits_for_backlog:
+        host.segment_sizes = (1448,)  # A large segment would outlast TCP's timeout on the slow link.
 
     def is_late(packet, _):
         return packet.protocol is TCP and packet.process is subscriber and late in packet.data
@@ -649,7 +652,6 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
             assert "did not connect in time" in caplog.text, delay
         served.append(bool(received))
     assert served[0]
-    waits_for_backlog = has_slow_peer and not has_failed
     assert served[-1] == waits_for_backlog
 
 
