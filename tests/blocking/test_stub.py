@@ -202,7 +202,6 @@ def tour_catalog(a, b):
 
 def tour_keeper_and_traffic(a, b, folder):
     with b.keeper("log/", folder / "log.sqlite") as keeper, b.traffic(nodes=True) as traffic:
-        assert traffic.on_message(print) is traffic
         a.wait_subscribed("log/x", **T)
         a.publish("log/x", "stored")
         blocking_until(lambda: keeper.topics)

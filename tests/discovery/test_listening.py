@@ -45,7 +45,7 @@ LISTENERS = {
     "seed": (["agent", "--seed", "10.88.0.9"], 3),
     "status page": (["agent", "--http", "*:8080"], 3),
     "DNS": (["agent", "--dns", "*:8653"], 3),
-    "broker": (["mqtt"], 3),
+    "broker": (["mqtt", "--trust", "open"], 3),
     "doctor": (["doctor", "--answer"], 2),
     "invitation": (["invite", "--new"], 1),
     "mesh socket": (None, 3),

@@ -270,7 +270,7 @@ async def test_meshes_do_not_see_each_other(loopback: str) -> None:
 
 @pytest.mark.integration
 async def test_a_plain_sub_reads_the_topics_of_an_open_mesh(loopback: str) -> None:
-    async with Node("a", interface=loopback) as a, Sub() as plain:
+    async with Node("a", interface=loopback, trust="open") as a, Sub() as plain:
         await plain.connect(f"tcp://127.0.0.1:{a.topics_port}")
         plain.subscribe(b"t")
         await a.wait_subscribed("t", timeout=60)

@@ -17,7 +17,11 @@ async def test_a_dead_connection_moves_to_the_source_of_the_peers_datagrams(worl
         base = await world.host("base", *links).start_node()
         await robot.enter(robot.node.serve("echo", lambda call: call.value))
         readings = await base.enter(base.call(base.node.subscribe, "reading"))
-        await base.run(base.node.connect(f"tcp://{robot.host.address}:26700", uuid=robot.node.uuid))
+        await base.run(
+            base.node.connect(
+                f"tcp://{robot.host.address}:26700", uuid=robot.node.uuid, public_key=robot.node.public_key
+            )
+        )
         await base.run(base.node.call("echo", 0))
         await robot.run(robot.node.publish("reading", 0, wait=True))
         await base.run(anext(readings))

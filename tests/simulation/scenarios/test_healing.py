@@ -76,7 +76,7 @@ async def test_members_with_separate_seeds_that_were_connected_by_hand_heal_afte
     world.cut(mesh.seed_hosts[1], left.host)
     await asyncio.sleep(3)
     far = peer_of(mesh.seeds[1], right)
-    await left.run(left.node.connect(far.endpoint, uuid=far.uuid))
+    await left.run(left.node.connect(far.endpoint, uuid=far.uuid, public_key=far.public_key))
     await mesh.heals()
     with world.cut(left.host, right.host):
         await asyncio.sleep(380)  # A lost node may be given up after 300 s and one more backoff.

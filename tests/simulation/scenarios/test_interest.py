@@ -774,7 +774,11 @@ async def test_a_node_without_beacons_neither_broadcasts_nor_answers_on_other_in
     quiet = await start(host, discover=(), seeds="seed", interface=host.interface.name)
     outsider = await start(world.host("outsider", outside))
     port = quiet.call(lambda: quiet.node.endpoint).rpartition(":")[2]
-    await outsider.run(outsider.node.connect(f"tcp://{outer.address}:{port}", uuid=quiet.node.uuid))
+    await outsider.run(
+        outsider.node.connect(
+            f"tcp://{outer.address}:{port}", uuid=quiet.node.uuid, public_key=quiet.node.public_key
+        )
+    )
     await asyncio.sleep(5)
     assert [peer.name for peer in quiet.node.peers()] == ["seed"]
     receivers = {packet.destination[0] for _, packet in packets if packet.process is quiet}

@@ -78,7 +78,7 @@ async def test_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, u
 @simulated
 async def test_a_publisher_that_stalled_in_a_handshake_closes_the_connection_of_a_vanished_host(world):
     link = world.link()
-    publisher = await world.host("publisher", link).start_node()
+    publisher = await world.host("publisher", link).start_node(trust="open")
     subscriber = world.host("subscriber", link)
     port = publisher.node._runtime.ports.topics_port
     greeting = b"\xff" + bytes(8) + b"\x7f\x03\x01" + b"NULL".ljust(52, b"\0")

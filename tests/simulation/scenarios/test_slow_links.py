@@ -499,7 +499,11 @@ async def test_members_meet_without_datagrams_at_a_round_trip_of_two_seconds(wor
     world.drop(lambda packet, _: packet.protocol is UDP)
     base = await world.host("base", world.backbone).start_node(relay=False)
     robot = await world.host("robot", far).start_node(relay=False)
-    await robot.run(robot.node.connect(base.call(lambda: base.node.endpoint), uuid=base.node.uuid))
+    await robot.run(
+        robot.node.connect(
+            base.call(lambda: base.node.endpoint), uuid=base.node.uuid, public_key=base.node.public_key
+        )
+    )
     await asyncio.sleep(40)
     assert [peer.name for one in (base, robot) for peer in one.node.peers()] == ["robot", "base"]
 
@@ -524,7 +528,11 @@ async def test_a_connection_shows_that_a_path_is_slow_when_datagrams_cannot(worl
     world.drop(lambda packet, _: packet.protocol is UDP)
     base = await world.host("base", world.backbone).start_node(relay=False)
     robot = await world.host("robot", far).start_node(relay=False)
-    robot.run(robot.node.connect(base.call(lambda: base.node.endpoint), uuid=base.node.uuid))
+    robot.run(
+        robot.node.connect(
+            base.call(lambda: base.node.endpoint), uuid=base.node.uuid, public_key=base.node.public_key
+        )
+    )
     await asyncio.sleep(6)
     assert robot.node._running.connections.table.records[base.node.uuid].path.timing.rtt > 1.9
 
