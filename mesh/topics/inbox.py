@@ -459,7 +459,7 @@ class Inbox(MessageQueue, Generic[T]):
         oldest = self._taken[-1:]
         with suppress(IndexError):
             oldest.append(self.read_ahead[0])
-        oldest += (queue[0][0][0] for queue in (self._reserved, self._batches) if queue)
+        oldest += (next(iter(queue))[0][0] for queue in (self._reserved.values(), self._batches) if queue)
         # A kept value is old by nature, and so is history from before the subscription.
         times = [max(message.sent, self.began) for message in oldest if not message.kept]
         if not times:
@@ -525,7 +525,7 @@ class Inbox(MessageQueue, Generic[T]):
     def take_all(self) -> list[TopicMessage[T]]:
         """Remove and return all queued messages, without waiting."""
         taken = self._taken[::-1]
-        for messages, _ in self._reserved:
+        for messages, _ in self._reserved.values():
             taken += messages
         for messages, _, _ in self._batches:
             taken += self._report_dropped(messages)

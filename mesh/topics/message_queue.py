@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections import deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 
 from covey.unexpected import note
 
 from .losses import Losses
+from .marks import is_state
 from .message import Messages, overhead_of, size_of
 
 MESSAGES_LIMIT = 100_000
@@ -27,10 +28,17 @@ process is blocked."""
 _BYTES_IN_FLIGHT = 24 << 20
 """Bytes that may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels'
 buffers."""
+_SPARED_SHARE = 4
+"""The kept values that a full queue spares may take up its size divided by this, in addition."""
+
+_Series = tuple[str, int]
+"""A topic, and the UUID of a sender as a number."""
 
 
 class MessageQueue:
     """Drops its oldest messages when it is full, except for those with `wait=True`, whose publishers are paused.
+
+    It also spares the newest kept value of each topic and sender, because no later message would make up for it.
 
     Attributes:
         dropped: the number of messages that it has dropped.
@@ -43,8 +51,15 @@ class MessageQueue:
         self.max_bytes = _MAX_QUEUED_BYTES
         self._batches: deque[tuple[Messages, int, bool]] = deque()
         """Messages that arrived together, the size of their data, and whether they were sent with `wait=True`."""
-        self._reserved: deque[tuple[Messages, int]] = deque()
-        """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
+        self._reserved: OrderedDict[object, tuple[Messages, int]] = OrderedDict()
+        """Messages that were moved out of the full queue instead of being dropped. They are read first. The key of a
+        spared value is its series, and that of `wait=True` messages has no meaning."""
+        self._spared: dict[object, int] = {}
+        """The size of each spared value, by its key."""
+        self._spared_bytes = 0
+        self._queued_values: Counter[_Series] | None = None
+        """The number of kept values in `_batches`. Counting is slow, so it lasts only from an overflow until the queue
+        has been empty."""
         self._reserved_count = 0
         self._reserved_bytes = 0
         self._reserved_overhead = 0
@@ -68,6 +83,9 @@ class MessageQueue:
         size = size_of(messages)
         if not self._waiting:
             self._queued_since = time.monotonic()
+            self._queued_values = None
+        elif self._queued_values is not None:
+            self._queued_values.update(_values_in(messages).values())
         waiting = self._waiting + len(messages)
         self._batches.append((messages, size, waits))
         self._waiting = waiting
@@ -80,7 +98,7 @@ class MessageQueue:
 
     def queued_batches(self) -> list[Messages]:
         """Return the messages in the queue, without removing them."""
-        return [messages for messages, _ in self._reserved] + [messages for messages, _, _ in self._batches]
+        return [messages for messages, _ in self._reserved.values()] + [batch[0] for batch in self._batches]
 
     @property
     def queue_marker(self) -> tuple[int, int, int]:
@@ -89,6 +107,10 @@ class MessageQueue:
 
     def _make_room(self) -> None:
         """Drop or reserve the oldest messages until the queue is within its limits."""
+        if self._queued_values is None:
+            self._queued_values = Counter(
+                series for messages, _, _ in self._batches for series in _values_in(messages).values()
+            )
         while self._batches:
             messages, size, waits = self._batches[0]
             excess_bytes = self._bytes - self._reserved_bytes - self.max_bytes
@@ -99,24 +121,70 @@ class MessageQueue:
                 return
             if waits:
                 # These must not be lost. Backpressure limits them instead (`subscribing/backpressure.py`).
-                messages = self._report_dropped(messages)
-                self._reserved.append((messages, size))
-                self._reserved_overhead += overhead_of(messages)
-                self._reserved_count += len(messages)
-                self._reserved_bytes += size
+                self._count_out(messages)
+                self._reserve(object(), messages, size)
                 self._batches.popleft()
                 continue
             evicted = messages[:count]
             rest = messages[count:]
-            freed = size_of(evicted)
-            self._lost_before_queued.add_all(evicted)
-            self.dropped += count
-            self._waiting -= count
-            self._bytes -= freed
+            self._evict(evicted)
             if rest:
-                self._batches[0] = rest, size - freed, False
+                self._batches[0] = rest, size - size_of(evicted), False
             else:
                 self._batches.popleft()
+
+    def _count_out(self, messages: Messages) -> dict[int, _Series]:
+        """Note that messages leave `_batches`; return the kept values that have no successor there, by position."""
+        newest = {}
+        if self._queued_values:
+            for position, series in _values_in(messages).items():
+                self._queued_values[series] -= 1
+                if not self._queued_values[series]:
+                    del self._queued_values[series]
+                    newest[position] = series
+        return newest
+
+    def _evict(self, messages: Messages) -> None:
+        start = 0
+        for position, series in self._count_out(messages).items():
+            self._drop(messages[start:position])
+            self._spare(series, messages[position : position + 1])
+            start = position + 1
+        self._drop(messages[start:])
+
+    def _spare(self, series: _Series, value: Messages) -> None:
+        """Reserve a kept value in place of its predecessor, or drop it if too many are reserved."""
+        if series in self._spared:
+            self._drop(self._release(series)[0])
+        size = size_of(value)
+        if len(self._spared) >= MESSAGES_LIMIT or self._spared_bytes + size > self.max_bytes // _SPARED_SHARE:
+            self._drop(value)
+            return
+        self._reserve(series, value, size)
+        self._spared[series] = size
+        self._spared_bytes += size
+
+    def _drop(self, messages: Messages) -> None:
+        self._lost_before_queued.add_all(messages)
+        self.dropped += len(messages)
+        self._waiting -= len(messages)
+        self._bytes -= size_of(messages)
+
+    def _reserve(self, key: object, messages: Messages, size: int) -> None:
+        messages = self._report_dropped(messages)
+        self._reserved[key] = messages, size
+        self._reserved_overhead += overhead_of(messages)
+        self._reserved_count += len(messages)
+        self._reserved_bytes += size
+
+    def _release(self, key: object) -> tuple[Messages, int]:
+        """Remove reserved messages, and return them with their size."""
+        messages, size = self._reserved.pop(key)
+        self._reserved_overhead -= overhead_of(messages)
+        self._reserved_count -= len(messages)
+        self._reserved_bytes -= size
+        self._spared_bytes -= self._spared.pop(key, 0)
+        return messages, size
 
     def _report_dropped(self, messages: Messages) -> Messages:
         return self._lost_before_queued.report(messages) if self._lost_before_queued else messages
@@ -124,12 +192,11 @@ class MessageQueue:
     def _next_batch(self) -> Messages:
         """Remove the next messages from the queue, and return them."""
         if self._reserved:
-            taken, size = self._reserved.popleft()
-            self._reserved_count -= len(taken)
-            self._reserved_bytes -= size
-            self._reserved_overhead -= overhead_of(taken)
+            taken, size = self._release(next(iter(self._reserved)))
         else:
             taken, size, _ = self._batches.popleft()
+            if self._queued_values:
+                self._count_out(taken)
         self._batches_read += 1
         self._waiting -= len(taken)
         self._bytes -= size
@@ -138,6 +205,8 @@ class MessageQueue:
     def _clear(self) -> None:
         self._batches.clear()
         self._reserved.clear()
+        self._spared.clear()
+        self._spared_bytes = 0
         self._waiting = 0
         self._bytes = 0
         self._reserved_count = 0
@@ -175,3 +244,12 @@ class MessageQueue:
                 self.drain_callbacks.append(callback)  # The next read retries it.
                 note("a subscription that is read again", error)
                 return
+
+
+def _values_in(messages: Messages) -> dict[int, _Series]:
+    """Return the series of the kept values, last words and deletions among messages, by position."""
+    return {
+        position: (message.topic, message.sender.uuid.int)
+        for position, message in enumerate(messages)
+        if (message.keep or message.kept or message._properties) and is_state(message)
+    }
