@@ -153,3 +153,12 @@ async def test_a_deletion_keeps_its_mark_in_a_file_a_table_and_playback(
     async with covey.Node("player", interface=loopback) as node, node.subscribe("target", own=True) as played:
         await player.play(node)
         assert [(await anext(played)).deleted for _ in messages] == [False, False, True]
+
+
+async def test_an_event_on_the_topic_of_a_kept_value_is_not_kept(tmp_path):
+    messages = [message("target", 21, kept=True, keep=True), message("target", 35, 1)]
+    node = Publisher()
+    player = Player(open_recording(write(tmp_path / "run.mcap", messages)), PlaybackClock(1e6))
+    await player.first_topic()
+    await player.play(node)
+    assert (node.topics, node.kept) == (["target", "target"], ["target"])

@@ -9,11 +9,13 @@ import pytest
 
 import covey
 from covey.mesh.topics.inbox import Inbox
+from covey.mesh.topics.marks import as_last_words
 from covey.mesh.topics.message import fields_for
 from covey.mesh.topics.properties import DELETED, Attributes
 from covey.mesh.topics.subscription import Subscription
 from covey.recording.clock import steady_time
 from covey.recording.recorder import Recorder, RingBuffer
+from covey.recording.writer import RecordingWriter
 from tests.recording.messages import message
 
 
@@ -30,6 +32,28 @@ async def test_buffered_messages_follow_the_kept_values(tmp_path: Path) -> None:
         ("map", 1, True),
         ("pose", 2, False),
     ]
+
+
+@pytest.mark.parametrize("is_split", [True, False])
+async def test_last_words_replace_a_kept_value_in_later_files_but_an_event_does_not(tmp_path, is_split):
+    earlier = [
+        message("target", 21, keep=True),
+        message("target", 35, 1),
+        message("status", "online", 2, keep=True),
+        as_last_words(message("status", "offline", 3), None),
+    ]
+    later = [message("a", "x" * 10_000, number) for number in range(9)]
+    if is_split:
+        writer = RecordingWriter(tmp_path / "run.mcap", split_size=50_000, notice=print)
+        writer.put(earlier + later, steady_time())
+        await asyncio.to_thread(writer.close)
+    else:
+        recent = RingBuffer(60, 1 << 20)
+        recent.put(earlier, steady_time() - 99 * 10**9)
+        recent.put(later, steady_time())
+        writer = await recent.save(tmp_path / "run.mcap", [], print)
+    kept = {one.topic: one.value async for one in covey.open_recording(writer.paths[-1]) if one.kept}
+    assert kept == {"target": 21, "status": "offline"}
 
 
 async def test_a_file_starts_with_the_kept_values_from_before_the_buffer(tmp_path: Path) -> None:

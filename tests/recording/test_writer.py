@@ -116,7 +116,7 @@ def test_each_file_can_be_played_alone_as_it_begins_with_the_kept_values(tmp_pat
     for number in range(100):
         writer.put([message(f"new/{number}", {"x": number, "data": "x" * 1000})], NOW + number)
         if number == 50:
-            writer.put([message("map", "new", 2)], NOW + number)
+            writer.put([message("map", "new", 2, keep=True), message("map", "event", 3)], NOW + number)
     writer.close()
     assert len(writer.paths) > 2
     for path in writer.paths:
@@ -127,8 +127,8 @@ def test_each_file_can_be_played_alone_as_it_begins_with_the_kept_values(tmp_pat
         assert recorded[2].time - first[0].time < 10, "it does not begin before its own messages"
     assert {entry.message.topic: entry.message.value for entry in first} == {"map": "new", "name": "robot"}
     topics = [message.topic for message in covey.open_recording(*writer.paths)]
-    assert (len(topics), topics.count("map"), topics.count("name")) == (103, 2, 1), "none comes twice"
-    assert writer.messages == 103
+    assert (len(topics), topics.count("map"), topics.count("name")) == (104, 3, 1), "none comes twice"
+    assert writer.messages == 104
 
 
 def test_kept_values_are_repeated_if_the_mesh_cannot_be_asked(tmp_path: Path) -> None:
@@ -143,7 +143,7 @@ def test_kept_values_are_repeated_if_the_mesh_cannot_be_asked(tmp_path: Path) ->
 def test_values_that_are_kept_later_are_repeated_too(tmp_path: Path) -> None:
     writer = RecordingWriter(tmp_path / "run.mcap", split_size=50_000, notice=print)
     writer.kept = lambda: {("state", str(peer().uuid))}
-    writer.put([message("gone", 1, kept=True), message("state", "on", 1)], NOW)
+    writer.put([message("gone", 1, kept=True), message("state", "on", 1, keep=True)], NOW)
     writer.put([message("a", "x" * 10_000, number) for number in range(9)], NOW)
     writer.close()
     first = next(iter(covey.open_recording(writer.paths[-1])))

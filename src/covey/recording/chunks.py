@@ -18,12 +18,14 @@ from mcap.data_stream import RecordBuilder
 from mcap.opcode import Opcode
 from mcap.records import Channel, McapRecord, Schema
 
+from covey.mesh.topics.marks import is_last_words
 from covey.mesh.topics.message import all_properties, attributes_of
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import Encoding, text_encoding
 
 from .formats import (
     DELETIONS,
+    KEEP,
     KEPT,
     MESSAGE,
     MISSED_TOPIC,
@@ -270,7 +272,7 @@ class ChunkBuilder:
         """Return the ID of the channel for a message whose key is not cached."""
         # Other reserved properties are not recorded, and may differ in each message, so only the first key is cached.
         is_marked_deleted = DELETED in all_properties(message)
-        recorded_key = (*key[:-1], is_marked_deleted, *message.properties.items())
+        recorded_key = (*key[:-1], is_marked_deleted, is_last_words(message), *message.properties.items())
         channel_id = self._channel_ids.get(recorded_key)
         if channel_id is None:
             channel_id = self._add_channel(message, encoding, form, content)
@@ -291,6 +293,8 @@ class ChunkBuilder:
         metadata |= {f"covey-{flag}": "true" for flag in ("kept", "stored") if getattr(message, flag)}
         if DELETED in all_properties(message):
             metadata[DELETIONS] = "true"
+        if is_last_words(message):  # They replace their author's kept value.
+            metadata[KEEP] = "true"
         for name, value in attributes_of(message).as_arguments().items():
             metadata[f"covey-{name}"] = msgspec.json.encode(value).decode()
         schema = schema_of(form, encoding, content)

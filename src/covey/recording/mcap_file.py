@@ -198,18 +198,16 @@ class McapFile:
             start: the time of its first message.
         """
         newest: dict[tuple[str, str], tuple[int, int]] = {}
-        was_kept = set()
         for channel_id, position in self._newest.items():
             record = self.channels[channel_id]
-            key = record.topic, record.metadata.get("covey-uuid", "")
-            newest[key] = max(newest.get(key, (0, 0)), (position, channel_id))
             if KEPT in record.metadata or KEEP in record.metadata:
-                was_kept.add(key)
+                key = record.topic, record.metadata.get("covey-uuid", "")
+                newest[key] = max(newest.get(key, (0, 0)), (position, channel_id))
         records: list[bytes] = []
         indexes: dict[int, array[int]] = {}
         size = 0
-        wanted = was_kept if kept is None else kept
-        for position, channel_id in sorted(newest[key] for key in newest.keys() & wanted):
+        wanted = newest.keys() if kept is None else newest.keys() & kept
+        for position, channel_id in sorted(newest[key] for key in wanted):
             published, content = self._read(position)
             channel = channels.add_kept(self.channels, channel_id)
             records.append(message_record(channel, start, published, content))

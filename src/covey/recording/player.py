@@ -136,7 +136,7 @@ class Player:
         self._topics: set[str] = set()
         """The topics that have been played."""
         self._kept: set[str] = set()
-        """Topics with a kept value at the start of the recording; their later values are kept, too."""
+        """Topics whose messages are all kept, because early recordings mark only the values at their start."""
 
     async def first_topic(self) -> str | None:
         """Return the topic of the first message to play; None if there is no message."""
@@ -180,7 +180,7 @@ class Player:
     async def _publish(self, node: Node, message: TopicMessage[Any]) -> None:
         self.topic = self._rename(message.topic)
         self._topics.add(self.topic)
-        if message.kept:
+        if message.kept and not (message.keep or message.stored):
             self._kept.add(self.topic)
         arguments = attributes_of(message).as_arguments()
         if self.topic in self._kept:

@@ -13,6 +13,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.mesh.topics.marks import is_state
 from covey.mesh.topics.pattern import FirstMatch
 from covey.mesh.topics.subscription import inbox_of
 
@@ -146,12 +147,8 @@ class RingBuffer:
             self.size -= size
             self.messages -= len(messages)
             for message in messages:
-                if message.keep or message.kept or self._replaces_kept(message):
+                if message.kept or is_state(message):
                     self._remember(message)
-
-    def _replaces_kept(self, message: TopicMessage[Any]) -> bool:
-        previous = self._kept.get(message.topic)
-        return previous is not None and previous.sender.uuid == message.sender.uuid
 
     def _remember(self, message: TopicMessage[Any]) -> None:
         if message.deleted:

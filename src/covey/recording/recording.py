@@ -23,7 +23,7 @@ from covey.mesh.values.codec import Encoding
 
 from .bag import RecordedFile, files_of
 from .compression import ZSTD_MAGIC, decompress_message, decompressed
-from .formats import DELETIONS, KEPT, MISSED_TOPIC, RAW, CorruptFile, message_encoding_of, unpack
+from .formats import DELETIONS, KEEP, KEPT, MISSED_TOPIC, RAW, CorruptFile, message_encoding_of, unpack
 from .table import table_of
 
 if TYPE_CHECKING:
@@ -169,7 +169,7 @@ class Recording:
                             count = _parse_loss_report(data, is_wanted)
                             missed += count
                             self.missed += count
-                        elif published != decoder.repeated:
+                        elif published not in decoder.repeated:
                             yield decoder.read(received, published, data, missed)
                             missed = 0
             except InvalidValue as problem:
@@ -263,12 +263,13 @@ class _ChannelDecoder:
 
     Args:
         channel: its record in the file.
-        newest: publish time of the last message read, for each topic and publisher; one-item lists that decoders share.
+        newest: publish times of the last event and the last kept value read, for each topic and publisher. Decoders
+            share these lists.
         are_compressed: whether each message is compressed individually.
 
     Attributes:
         reports_losses: whether the channel carries loss reports.
-        repeated: publish time of a kept value that was already read from the previous file; -1 for none.
+        repeated: publish times of the messages of the previous file that this channel may repeat as kept values.
     """
 
     def __init__(
@@ -298,8 +299,9 @@ class _ChannelDecoder:
                 attributes, properties={**attributes.properties, DELETED: "1"}
             )
         self._extra_fields = fields_for(attributes)
-        self._newest = newest.setdefault((channel.topic, uuid), [-1])
-        self.repeated = self._newest[0] if KEPT in metadata else -1
+        self._newest = newest.setdefault((channel.topic, uuid), [-1, -1])
+        self._is_kept = KEPT in metadata or KEEP in metadata
+        self.repeated = tuple(self._newest) if KEPT in metadata else ()
         self._has_clock = bool(uuid.int)
         self._delay = _INFINITE_DELAY
         """Shortest time from publication to arrival, including the clock offset between the hosts."""
@@ -309,7 +311,7 @@ class _ChannelDecoder:
 
         This restores the spacing of messages that arrived together, even if a clock was changed meanwhile.
         """
-        self._newest[0] = published
+        self._newest[self._is_kept] = published
         time = received
         if published and self._has_clock:
             delay = received - published
