@@ -14,6 +14,7 @@ from .schemas import (
     all_fields,
     definitions_in,
     depends_on_dump,
+    has_own_init,
     input_schemas,
     parses_input,
     reachable_schemas,
@@ -126,11 +127,8 @@ def _reads_raw_input(record: Schema) -> bool:
     kind: Any = record.get("cls")
     if not is_pydantic(kind):
         return False
-    if record.get("custom_init"):
-        # SQLModel gives each class an `__init__` that parses nothing, and SQLAlchemy wraps that of a table.
-        init = getattr(kind.__init__, "_sa_original_init", kind.__init__)
-        if init.__module__ != "sqlmodel.main":
-            return True
+    if has_own_init(record):
+        return True
     decorators = kind.__pydantic_decorators__
     validators = [*decorators.model_validators.values(), *decorators.root_validators.values()]
     return any(validator.info.mode != "after" for validator in validators)

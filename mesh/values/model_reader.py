@@ -46,7 +46,7 @@ from .schemas import (
     schemas_in,
 )
 from .shortcut import Shortcut
-from .unions import UNIONS, Alternatives
+from .unions import UNIONS, Alternatives, check_classes
 
 _log = get_logger(__name__)
 
@@ -89,6 +89,8 @@ class ModelReader:
         schemas = list(schemas_in(self._schema))
         definitions = definitions_in(schemas)
         unions = [schema for schema in schemas if schema["type"] in UNIONS]
+        for union in unions:
+            check_classes(union, definitions)
         self._index = _SchemaIndex(schemas, definitions)
         ambiguous = [union for union in unions if not self._index.unions[id(union)].is_unambiguous]
         self._validator = Validator(adapter, with_validated_rows(self._schema), definitions, rivals=ambiguous)

@@ -6,13 +6,14 @@ that name. So pydantic validates the fields as it does for any model, and `__ini
 
 from __future__ import annotations
 
-from functools import lru_cache
+from collections.abc import Callable
+from functools import lru_cache, partial
 from types import NoneType
 from typing import Any, get_args
 
 from covey.logs import get_logger
 
-from .schemas import Schema, definitions_in, fields_in, reachable_schemas, rewrite, schemas_in
+from .schemas import Schema, definitions_in, fields_in, has_own_init, reachable_schemas, rewrite, schemas_in
 
 _log = get_logger(__name__)
 
@@ -23,21 +24,33 @@ _ABSENT = object()
 
 
 class _Draft:
-    """Takes the validated fields of a row. Given the table class, pydantic would reuse that one's own validator."""
+    """Takes the validated fields of a model. Given the real class, pydantic would reuse that one's own validator."""
 
     __slots__ = ("__dict__", "__pydantic_extra__", "__pydantic_fields_set__", "__pydantic_private__")
 
 
 def with_validated_rows(schema: Schema) -> Schema:
-    """Return a schema that validates its table classes. Warn of those in a model, which keeps its own validator."""
+    """Return a schema that validates its table classes. Warn of those that an `__init__` would get."""
     schemas = list(schemas_in(schema))
     if not any(map(_is_table, schemas)):
         return schema
     definitions = definitions_in(schemas)
-    for model in (part for part in schemas if part["type"] == "model"):
+    holders = set()
+    for model in (part for part in schemas if part["type"] == "model" and not _is_table(part)):
         for table in filter(_is_table, reachable_schemas(model["schema"], definitions)):
-            _warn_of_nested_table(table["cls"], model["cls"])
-    validating: Schema = rewrite(schema, _validate_row)
+            if has_own_init(model):
+                _warn_of_nested_table(table["cls"], model["cls"])
+            else:
+                holders.add(model["cls"])
+
+    def validate(part: Schema) -> Schema:
+        if _is_table(part):
+            return _validate_row(part)
+        if part["type"] == "model" and part["cls"] in holders:
+            return _by_way_of_draft(part, partial(_build_holder, part))
+        return part
+
+    validating: Schema = rewrite(schema, validate)
     return validating
 
 
@@ -47,18 +60,20 @@ def _is_table(schema: Schema) -> bool:
 
 
 def _validate_row(schema: Schema) -> Schema:
-    if not _is_table(schema):
-        return schema
     kind = schema["cls"]
-    draft = {key: part for key, part in schema.items() if key not in ("ref", "post_init")}
-    draft |= {"cls": type(kind.__name__, (_Draft,), {}), "custom_init": False}
-    for record in schemas_in(draft, enters_records=False):
+    for record in schemas_in(schema, enters_records=False):
         if record["type"] == "model-fields":
             for name, field in fields_in(record).items():
                 field["schema"] = _column_schema(kind, name, field["schema"])  # `rewrite` has made a copy.
-    build = {"type": "no-info", "function": lambda draft: _build_row(kind, draft)}
-    row = {"type": "function-after", "function": build, "schema": draft}
-    return row | {"ref": schema["ref"]} if "ref" in schema else row
+    return _by_way_of_draft(schema, partial(_build_row, kind))
+
+
+def _by_way_of_draft(schema: Schema, build: Callable[[Any], Any]) -> Schema:
+    """Return a schema that validates the fields of a model into a draft, and passes that to `build`."""
+    draft = {key: part for key, part in schema.items() if key not in ("ref", "post_init")}
+    draft |= {"cls": type(schema["cls"].__name__, (_Draft,), {}), "custom_init": False}
+    model = {"type": "function-after", "function": {"type": "no-info", "function": build}, "schema": draft}
+    return model | {"ref": schema["ref"]} if "ref" in schema else model
 
 
 def _column_schema(kind: Any, name: str, schema: Schema) -> Schema:
@@ -84,11 +99,22 @@ def _build_row(kind: Any, draft: Any) -> Any:
     return row
 
 
+def _build_holder(schema: Schema, draft: Any) -> Any:
+    """Return a model that has rows in its fields, as pydantic builds it."""
+    model = object.__new__(schema["cls"])
+    for name in _Draft.__slots__:
+        if hasattr(draft, name):  # A `RootModel` has only some.
+            object.__setattr__(model, name, getattr(draft, name))
+    if "post_init" in schema:
+        getattr(model, schema["post_init"])(None)
+    return model
+
+
 @lru_cache(maxsize=_CACHE_SIZE)
 def _warn_of_nested_table(table: type, model: type) -> None:
     _log.warning(
         "the %s in a %s is not validated, and its dates, decimals and UUIDs may arrive as text, because it is a table"
-        " class; annotate that field with a class without table=True",
+        " class in a model with its own __init__; use model_post_init instead, or a class without table=True",
         table.__name__,
         model.__name__,
     )

@@ -148,6 +148,15 @@ def inner_schema(schema: Schema, definitions: dict[str, Schema]) -> Schema | Non
     return schema.get(_WRAPPERS.get(schema["type"], "schema"))
 
 
+def has_own_init(record: Schema) -> bool:
+    """Return whether pydantic passes the input of a class to an `__init__` of the application."""
+    if not record.get("custom_init"):
+        return False
+    # SQLModel gives each class an `__init__` that parses nothing, and SQLAlchemy wraps that of a table.
+    init = record["cls"].__init__
+    return getattr(init, "_sa_original_init", init).__module__ != "sqlmodel.main"
+
+
 def is_plain(schema: Schema) -> bool:
     """Return whether a schema neither runs the application's code nor accepts a model."""
     return all(part["type"] in _PLAIN for part in schemas_in(schema))

@@ -11,7 +11,7 @@ from itertools import combinations
 from typing import Any, NamedTuple
 
 from .models import SCALAR_TYPES
-from .schemas import RECORDS, Schema, alias_of, fields_in, inner_schema, is_required, schemas_in
+from .schemas import RECORDS, Schema, alias_of, fields_in, inner_schema, is_required, rewrite, schemas_in
 
 UNIONS = ("union", "tagged-union")
 _JSON_SCHEMAS = frozenset({"none", "bool", "int", "float", "str", "list", "union", "nullable"})
@@ -83,6 +83,46 @@ class Alternatives:
         else:
             fitting = self._by_shape[list if type(value) is list else object]
         return [one.schema for one in fitting or self._all]
+
+
+def check_classes(union: Schema, definitions: dict[str, Schema]) -> None:
+    """Raise a TypeError if the objects of one class in a union would arrive as those of an earlier one."""
+    if union["type"] == "tagged-union":
+        return
+    classes = [found for choice in _choices_of(union) if (found := _class_of(choice, definitions))]
+    for (first, first_fields), (second, second_fields) in combinations(classes, 2):
+        if first is not second and _takes_place_of(first_fields, second_fields):
+            raise TypeError(
+                f"in a union, each {second.__name__} would arrive as {first.__name__}, because a class's name is not"
+                f' sent; give each class a field such as `kind: Literal["{second.__name__}"] = "{second.__name__}"`'
+            )
+
+
+def _class_of(schema: Schema, definitions: dict[str, Schema]) -> tuple[type, dict[str, Schema]] | None:
+    """Return the class of an alternative with its fields; None if it has none, or a validator that may refuse it."""
+    if schema["type"] == "definition-ref":
+        schema = definitions.get(schema["schema_ref"], schema)
+    if schema["type"] in ("model", "dataclass") and schema["schema"]["type"] in RECORDS:
+        return schema["cls"], fields_in(schema["schema"])
+    return None
+
+
+def _takes_place_of(first: dict[str, Schema], second: dict[str, Schema]) -> bool:
+    """Return whether the first class reads every field of the second just as that does, and needs no others."""
+    if any(is_required(first[name]) for name in first.keys() - second.keys()):
+        return False
+    return all(name in first and _input_of(first[name]) == _input_of(field) for name, field in second.items())
+
+
+def _input_of(field: Schema) -> tuple[Any, Schema]:
+    """Return what decides whether a field accepts a value that was sent."""
+
+    def strip(schema: Schema) -> Schema:
+        if schema["type"] == "default":
+            schema = schema["schema"]
+        return {key: part for key, part in schema.items() if key not in ("metadata", "serialization")}
+
+    return field.get("validation_alias"), rewrite(field["schema"], strip)
 
 
 def _is_native_to_json(schema: Schema) -> bool:

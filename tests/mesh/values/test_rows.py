@@ -158,11 +158,37 @@ def test_a_table_class_keeps_its_aliases_validators_and_excluded_fields(shop, re
     assert steps[-3:] == ["before", "post_init", "after"]
 
 
-def test_a_nested_table_class_is_accepted_with_one_warning(shop, caplog):
+@pytest.mark.parametrize("is_sqlmodel", [False, True])
+def test_a_table_class_in_a_model_is_validated(shop, caplog, is_sqlmodel):
+    import pydantic
+
+    class Page(shop.Base if is_sqlmodel else pydantic.BaseModel):
+        rows: list[shop.Invoice]
+        following: "Page | None" = None
+        _count: int = 0
+
+        def model_post_init(self, context):
+            self._count = len(self.rows)
+
+    row = shop.invoice()
+    pages = pydantic.RootModel[list[Page]]
+    arrived = as_msgpack(pages([Page(rows=[], following=Page(rows=[row]))]), pages)
+    page = arrived.root[0].following
+    assert (type(arrived), type(page), type(page.rows[0]), page._count) == (pages, Page, shop.Invoice, 1)
+    assert page.rows[0].model_dump() == row.model_dump()
+    with pytest.raises(InvalidValue, match="total"):
+        as_msgpack({"rows": [row.model_dump() | {"total": -1}]}, Page)
+    assert not caplog.messages
+
+
+def test_a_table_class_in_a_model_with_its_own_init_is_accepted_with_one_warning(shop, caplog):
     import pydantic
 
     class Page(pydantic.BaseModel):
         rows: list[shop.Invoice]
+
+        def __init__(self, **fields):
+            super().__init__(**fields)
 
     check_type(Page | None)
     assert type(as_msgpack(Page(rows=[shop.invoice()]), Page).rows[0]) is shop.Invoice

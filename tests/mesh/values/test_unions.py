@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal, Union
 import pytest
 
 from covey.mesh.values import model_reader
+from covey.mesh.values.codec import check_type
 
 from .test_masks import NOW, model
 from .test_models import round_trip
@@ -190,3 +191,30 @@ def test_classes_with_the_same_fields_are_told_apart_as_in_json():
     by_name = kind_with(id=str, at=datetime.datetime)
     value = model(owner=(by_key | by_name, by_key(id=uuid.UUID(int=5), at=NOW)))
     assert round_trip(value, type(value)) == type(value).model_validate_json(value.model_dump_json())
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize(
+    ("opened", "closed", "is_refused"),
+    [
+        ({}, {}, True),
+        ({"kind": (str, "opened")}, {"kind": (str, "closed")}, True),
+        ({"by": (str | None, None)}, {}, True),
+        ({}, {"by": (str | None, None)}, False),
+        ({"kind": (Literal["opened"], "opened")}, {"kind": (Literal["closed"], "closed")}, False),
+        ({"by": (int, 1)}, {"by": (str, "Ada")}, False),
+    ],
+)
+def test_a_model_arrives_with_its_class_or_its_union_is_refused(opened, closed, is_refused, is_nested):
+    import pydantic
+
+    first = pydantic.create_model("Opened", door=(str, ...), **opened)
+    second = pydantic.create_model("Closed", door=(str, ...), **closed)
+    kind = kind_with(event=first | second | None) if is_nested else first | second
+    if is_refused:
+        with pytest.raises(TypeError, match="each Closed would arrive as Opened"):
+            check_type(kind)
+        return
+    for event in (first(door="a"), second(door="a")):
+        value = kind(event=event) if is_nested else event
+        assert round_trip(value, kind) == value
