@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import codecs
+import select
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import suppress
 from io import RawIOBase
-from itertools import chain
 from typing import TextIO
 
 from covey.errors import InvalidValue, MessageTooLarge, OptionError
@@ -19,6 +18,9 @@ _READ_AHEAD_CHUNKS = 16
 _MAX_LINE_BYTES = 256 << 20
 """Nodes do not accept longer messages."""
 _UTF_16_BOMS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+
+_Batch = list[bytes] | Exception | None
+"""Lines, or the error that has ended the input, or None at its end."""
 
 
 async def messages_from(data: str, stream: TextIO) -> AsyncIterator[bytes]:
@@ -38,19 +40,21 @@ async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
     Nothing else may read from the stream. A thread reads it, because an event loop cannot watch files and /dev/null.
 
     Raises:
-        InvalidValue: the input begins with the byte order mark of UTF-16.
+        InvalidValue: the input begins with the byte order mark of UTF-16, or cannot be read to its end.
         MessageTooLarge: a line is longer than 256 MiB.
     """
-    batches: asyncio.Queue[list[bytes] | None] = asyncio.Queue(_READ_AHEAD_CHUNKS)
+    batches: asyncio.Queue[_Batch] = asyncio.Queue(_READ_AHEAD_CHUNKS)
     loop = asyncio.get_running_loop()
     source = unbuffered(stream)
     threading.Thread(target=_read, args=(source, batches, loop), name="read input", daemon=True).start()
     lines = await batches.get()
-    if lines and lines[0].startswith(_UTF_16_BOMS):
+    if isinstance(lines, list) and lines[0].startswith(_UTF_16_BOMS):
         raise InvalidValue(
             "the input is in UTF-16, as its first two bytes show; save it as UTF-8, or use `iconv -f UTF-16 -t UTF-8`"
         )
     while lines is not None:
+        if isinstance(lines, Exception):
+            raise InvalidValue(f"the input cannot be read: {lines}") from lines
         for line in lines:
             if len(line) > _MAX_LINE_BYTES:
                 raise MessageTooLarge(len(line), _MAX_LINE_BYTES, "a line")
@@ -69,13 +73,11 @@ def found_program(program: Sequence[str]) -> tuple[str, ...]:
     return (path, *program[1:])
 
 
-def _read(
-    source: RawIOBase, batches: asyncio.Queue[list[bytes] | None], loop: asyncio.AbstractEventLoop
-) -> None:
-    """Put batches of lines into the queue until the input ends, then None."""
+def _read(source: RawIOBase, batches: asyncio.Queue[_Batch], loop: asyncio.AbstractEventLoop) -> None:
+    """Put batches into the queue until the input ends."""
     from concurrent.futures import CancelledError
 
-    for lines in chain(_split_lines(_chunks(source)), [None]):
+    for lines in _batches(source):
         put = batches.put(lines)
         try:
             asyncio.run_coroutine_threadsafe(put, loop).result()
@@ -86,9 +88,20 @@ def _read(
             return
 
 
+def _batches(source: RawIOBase) -> Iterator[_Batch]:
+    try:
+        yield from _split_lines(_chunks(source))
+    except (OSError, ValueError) as error:  # A closed stream raises ValueError.
+        yield error
+    else:
+        yield None
+
+
 def _chunks(source: RawIOBase) -> Iterator[bytes]:
-    with suppress(OSError, ValueError):  # A closed stream raises ValueError.
-        while chunk := source.read(_CHUNK_SIZE):
+    while (chunk := source.read(_CHUNK_SIZE)) != b"":
+        if chunk is None:  # Another program has made the pipe or the terminal non-blocking.
+            select.select([source], [], [])
+        else:
             yield chunk
 
 

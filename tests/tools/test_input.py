@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import asyncio
+import errno
 import os
 import random
 from pathlib import Path
@@ -8,6 +10,7 @@ import pytest
 
 from covey.errors import InvalidValue, MessageTooLarge
 from covey.tools.input import lines_from
+from tests.marks import not_on_windows
 
 
 @pytest.mark.parametrize(
@@ -86,3 +89,27 @@ async def test_a_line_that_no_node_would_accept_is_refused(
         assert await anext(lines) == b"short"
         with pytest.raises(MessageTooLarge, match="at most 1000"):
             await anext(lines)
+
+
+async def test_a_read_error_is_not_taken_for_the_end(tmp_path, monkeypatch):
+    def chunks(source):
+        yield b"one\ntw"
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr("covey.tools.input._chunks", chunks)
+    with (tmp_path / "input").open("w+") as file:
+        lines = lines_from(file)
+        assert await anext(lines) == b"one"
+        with pytest.raises(InvalidValue, match=r"cannot be read.*Input/output error"):
+            await anext(lines)
+
+
+@not_on_windows("Windows cannot wait for a pipe with select")
+async def test_a_pause_in_a_non_blocking_pipe_is_not_taken_for_the_end():
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    with os.fdopen(reader) as stream:
+        loop = asyncio.get_running_loop()
+        loop.call_later(0.05, os.write, writer, b"late\n")
+        loop.call_later(0.1, os.close, writer)
+        assert [line async for line in lines_from(stream)] == [b"late"]
