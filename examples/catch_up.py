@@ -8,6 +8,8 @@ import asyncio
 import sqlite3
 import sys
 import threading
+import time
+from functools import cache
 
 import covey
 
@@ -16,7 +18,7 @@ INTERVAL = 10  # seconds between reads of the history
 SCHEMA = """
     CREATE TABLE IF NOT EXISTS readings (id PRIMARY KEY, sent, topic, value);
     CREATE INDEX IF NOT EXISTS by_time ON readings (topic, sent);
-    CREATE TABLE IF NOT EXISTS progress AS SELECT 0.0 AS sent;
+    CREATE TABLE IF NOT EXISTS last_read AS SELECT 0.0 AS sent, '' AS id;
 """
 # An MQTT broker that restarts offers its retained readings again, as a new publisher.
 INSERT = """
@@ -27,27 +29,42 @@ INSERT = """
 lock = threading.Lock()
 
 
-def store(database, messages, read_until=0):
+def id_of(message):
+    return f"{message.publisher.uuid} {message.published} {message.topic}"
+
+
+def store(database, messages, progress=None):
     with lock, database:
         for message in messages:
             row = {"topic": message.topic, "value": message.value, "sent": message.sent, "keep": message.keep}
             row["publisher"] = str(message.publisher.uuid)
-            row["id"] = f"{message.publisher.uuid} {message.published} {message.topic}"
+            row["id"] = id_of(message)
             if database.execute(INSERT, row).rowcount:
                 print(message.topic, message.value, flush=True)
-        database.execute("UPDATE progress SET sent = ? WHERE sent < ?", (read_until, read_until))
+        if progress:
+            database.execute("UPDATE last_read SET sent = ?, id = ?", progress)
 
 
-async def read_history(node, database, read_until):
+@cache  # Each gap is reported once.
+def report_gap(begin, end):
+    period = f"from {time.ctime(begin)} to {time.ctime(end) if end else 'now'}"
+    print(f"gap: no running keeper has the history {period}, so readings may be missing", file=sys.stderr)
+
+
+async def read_history(node, database, progress):
+    read_until, last_id = progress
     try:
         messages = await node.get("temp/", since=read_until - OVERLAP, type=float, timeout=None)
     except covey.IncompleteResult as error:  # The next read covers this period again.
         print(error, file=sys.stderr)
-        return read_until
+        return progress
     # Only a keeper's messages show how far the history has been read.
-    read_until = max([read_until, *(message.sent for message in messages if message.stored)])
-    await asyncio.to_thread(store, database, messages, read_until)
-    return read_until
+    history = [(message.sent, id_of(message)) for message in messages if message.stored]
+    if last_id and last_id not in (found for _, found in history):
+        report_gap(read_until, min((sent for sent, _ in history if sent > read_until), default=None))
+    progress = max([progress, *history])
+    await asyncio.to_thread(store, database, messages, progress)
+    return progress
 
 
 async def store_live(live, database):
@@ -58,15 +75,15 @@ async def store_live(live, database):
 async def main(path):
     database = sqlite3.connect(path, check_same_thread=False)
     database.executescript(SCHEMA)
-    (read_until,) = database.execute("SELECT sent FROM progress").fetchone()
+    progress = database.execute("SELECT sent, id FROM last_read").fetchone()
     # The subscription opens first, and queues what is published while the history is read.
     async with covey.Node() as node, node.subscribe("temp/", type=float) as live:
-        read_until = await read_history(node, database, read_until)
+        progress = await read_history(node, database, progress)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(store_live(live, database))
             while True:
                 await asyncio.sleep(INTERVAL)
-                read_until = await read_history(node, database, read_until)
+                progress = await read_history(node, database, progress)
 
 
 if len(sys.argv) != 2:

@@ -305,6 +305,22 @@ async def test_a_consumer_gets_the_history_of_a_keeper_that_starts_later(start, 
     assert await consumer.readline(timeout=60) == "temp/kitchen 1.5"
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize("keep", [False, True])
+@pytest.mark.parametrize("second_store", ["first.db", "other.db"])
+async def test_a_consumer_reports_a_gap_that_no_keeper_can_fill(start, node, tmp_path, second_store, keep):
+    for store, value in ("first.db", 1.5), (second_store, 2.5):
+        async with node.keeper("temp/", tmp_path / store) as keeper:
+            await node.publish("temp/kitchen", value - 1.25)
+            await node.publish("temp/kitchen", value, keep=keep)
+            await until(lambda: keeper.stored >= 2, timeout=60)
+            consumer = await start(EXAMPLES / "catch_up.py", tmp_path / "readings.db")
+            await consumer.read_until(f" {value}")
+            consumer.send_signal(signal.SIGTERM)
+            await consumer.wait()
+        assert ("gap: no running keeper" in consumer.errors()) == (store == "other.db")
+
+
 @pytest.mark.lan
 async def test_a_standby_takes_over_and_is_active_too_in_a_partition(lan, secret_file):
     one, two = lan(hosts=2).hosts
