@@ -463,8 +463,8 @@ async def test_a_first_message_for_a_subscriber_that_computes_arrives_or_is_repo
     job, subscriber = await start_pair(world)
     _, received = await listen(subscriber, pattern, eager=eager)
     await asyncio.sleep(40)
-    subscriber.block(6)
-    await asyncio.sleep(1)
+    subscriber.block(7)
+    await asyncio.sleep(2)  # It is evasive by then, whatever the phase of its announcements.
     await publish(job, "results/7", [42])
     await job.exit()
     await asyncio.sleep(20)

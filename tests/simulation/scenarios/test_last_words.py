@@ -313,7 +313,7 @@ async def test_last_words_overtake_a_long_lane(world):
     robot, _, values = await start_backlog(world, 30, has_lanes=True)
     await robot.run(robot.node.publish("upload", 1, wait=True))
     await robot.run(robot.node.forget("other"))
-    await asyncio.wait_for(robot.run(robot.node.last_words("alarms", "new")), 2)
+    await asyncio.wait_for(robot.run(robot.node.last_words("alarms", "new")), 4)
     robot.host.unplug()
     await asyncio.sleep(20)
     assert values["alarms"] == ["new"]

@@ -56,6 +56,7 @@ async def test_endless_port_checks(world, reason, has_seed, interval, is_leak):
 
 @pytest.mark.parametrize("refuses", [False, True])
 @pytest.mark.parametrize(("is_routed", "uses_seed"), [(False, False), (False, True), (True, True)])
+@pytest.mark.usefixtures("open_mesh")  # In a protected mesh, the seed also looks for its clients' neighbours.
 @simulated
 async def test_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, uses_seed, refuses):
     seed = await world.host("seed", world.backbone).start_node(discover="beacon", gossip_bind="tcp://*:5670")

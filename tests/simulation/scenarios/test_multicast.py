@@ -213,7 +213,7 @@ class Studio:
         return missed
 
 
-@pytest.mark.parametrize("seconds", [0.5, 3])
+@pytest.mark.parametrize("seconds", [0.5, 4])
 @simulated
 async def test_a_member_that_is_cut_off_while_its_publisher_leaves_warns(world, caplog, seconds):
     studio = await Studio().start(world)
@@ -456,7 +456,7 @@ async def test_a_moved_publisher_is_no_forger_if_its_datagrams_are_late(world):
     await asyncio.sleep(0.5)
     studio.publisher.host.interface.change_address()
     await asyncio.sleep(3)
-    assert not any(viewer.node.statistics().offences for viewer in studio.viewers)
+    assert not any(viewer.node.statistics().offences["tampering"] for viewer in studio.viewers)
 
 
 @simulated

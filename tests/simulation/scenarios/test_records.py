@@ -244,7 +244,8 @@ async def test_invalid_queries_and_hints_are_ignored(world, caplog):
 
     async def send():
         announcer, now = sender.node._running.connections.announcer, asyncio.get_running_loop().time()
-        hints = [uuid.bytes + bytes([len(text)]) + text for uuid, text in endpoints.items()]
+        key = sender.node.public_key
+        hints = [uuid.bytes + bytes([len(text)]) + text + key for uuid, text in endpoints.items()]
         for content in [b"", bytes(2), b"\xff\xff\x00", *hints]:
             for kind in KIND_MEMBER_QUERY, KIND_MEMBER_HINT:
                 announcer.send(receiver.node.uuid, kind, content, now)

@@ -104,7 +104,7 @@ async def test_a_new_member_that_has_listened_spares_a_short_program_that_time(w
     assert values == [21.5]
 
 
-@pytest.mark.parametrize("age", [0.6, 1.8, 2.2, 4])
+@pytest.mark.parametrize("age", [0.6, 1.8, 2.2, 4.5])
 @pytest.mark.parametrize("latency", [0.3, 1])
 @simulated
 async def test_a_new_member_does_not_hide_a_neighbour_that_it_is_still_meeting(world, latency, age):
