@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from itertools import count
+from itertools import count, islice
 from math import inf
 from types import TracebackType
 from typing import Any, Generic, Self
@@ -459,7 +459,8 @@ class Inbox(MessageQueue, Generic[T]):
         oldest = self._taken[-1:]
         with suppress(IndexError):
             oldest.append(self.read_ahead[0])
-        oldest += (next(iter(queue))[0][0] for queue in (self._reserved.values(), self._batches) if queue)
+        oldest += (messages[0] for messages, _ in islice(self._reserved.values(), 1))
+        oldest += (messages[0] for messages, _, _ in islice(self._batches, 1))
         # A kept value is old by nature, and so is history from before the subscription.
         times = [max(message.sent, self.began) for message in oldest if not message.kept]
         if not times:

@@ -154,7 +154,8 @@ def has_own_init(record: Schema) -> bool:
         return False
     # SQLModel gives each class an `__init__` that parses nothing, and SQLAlchemy wraps that of a table.
     init = record["cls"].__init__
-    return getattr(init, "_sa_original_init", init).__module__ != "sqlmodel.main"
+    module: str = getattr(init, "_sa_original_init", init).__module__
+    return module != "sqlmodel.main"
 
 
 def is_plain(schema: Schema) -> bool:
