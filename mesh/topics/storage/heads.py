@@ -37,6 +37,8 @@ _MAX_POSTPONED = 10_000
 """The values whose postponements are counted, so that memory does not grow with the file."""
 _MAX_DISPLACED = 10_000
 """The last words that can be withdrawn without comparing the dates of all earlier values again."""
+_MAX_RUNS = 1000
+"""The series of a topic, those stored last, among which dates choose. A periodic job leaves one with each run."""
 _MAX_SUCCESSORS = 8
 """The newest values that last words are compared with. Any one of them is enough to make them lose."""
 _MAX_REPLACED = 8
@@ -213,6 +215,10 @@ class Heads:
             details = published, date, silent, keep, bool(is_restored)
             found.append(Candidate(series, message_id, uuid, *details, self._content))
         return sorted(found, key=lambda candidate: candidate.id)
+
+    def _last_stored(self, column: str, topic: str) -> list[Candidate]:
+        series = f"SELECT id FROM series WHERE topic = ? AND {column} NOTNULL ORDER BY {column} DESC"
+        return self._candidates(column, f"series.id IN ({series} LIMIT {_MAX_RUNS})", topic)
 
     # -- new messages
 
@@ -448,7 +454,7 @@ class Heads:
         where = "topic = ? AND (series.id = ? OR state >= ?)"
         candidates = [] if displaced.series is None else self._candidates("state", where, topic, *displaced)
         if not any(candidate.series == displaced.series for candidate in candidates):
-            return _choose(self._candidates("state", "topic = ?", topic))
+            return _choose(self._last_stored("state", topic))
         current, *later = candidates
         for candidate in later:
             if self._replaces(topic, candidate, current):
@@ -469,9 +475,12 @@ class Heads:
         is_adopted_will = current.keep and current.silent_since is not None
         if is_adopted_will or not is_retained_content(*self._content(current.id)):
             return
-        others = self._candidates("state", "topic = ? AND series.id != ?", topic, current.series)
-        older = [(other.series,) for other in others if not self._may_have_won(other, current)]
-        self._execute_many("UPDATE series SET state = NULL WHERE id = ?", older)
+        rivals = (
+            other.series for other in self._last_stored("state", topic) if self._may_have_won(other, current)
+        )
+        spared = ", ".join(map(str, {current.series, *rivals}))
+        update = f"UPDATE series SET state = NULL WHERE topic = ? AND state NOTNULL AND id NOT IN ({spared})"
+        self._execute(update, (topic,))
 
     def _may_have_won(self, other: Candidate, current: Candidate) -> bool:
         """Return whether two brokers have retained messages at the same time, so that they may prefer the other one."""
@@ -494,7 +503,7 @@ class Heads:
 
     def _set_current(self, topic: str, current: Candidate | None) -> None:
         """Record a topic's current value, and choose its newest message by date."""
-        candidates = self._candidates("plain", "topic = ?", topic)
+        candidates = self._last_stored("plain", topic)
         newest = _choose(candidates if current is None else [current, *candidates])
         value_series = None if current is None else current.series
         newer_plain = None if newest is current else newest

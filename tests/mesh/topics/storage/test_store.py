@@ -654,3 +654,54 @@ def test_a_folder_is_refused_and_keeps_its_mode(tmp_path: Path) -> None:
     with pytest.raises(ResourceError, match=r"(?i)is a directory"):
         MessageStore(tmp_path, 1 << 30, None)
     assert tmp_path.stat().st_mode == mode
+
+
+def runs_of_a_job(count: int, **others: Any) -> list[StoredMessage]:
+    return [message("job", number, uuid=UUID(int=number), **others) for number in range(1, count + 1)]
+
+
+def test_recent_history_matches_none_of_the_earlier_runs(tmp_path: Path) -> None:
+    runs = [replace(run, sent=run.sent + 1000 * run.published) for run in runs_of_a_job(500)]
+    matched = []
+    with opened(tmp_path / "db") as store:
+        store.add(runs)
+        assert stored(store, runs[-3].sent, lambda topic: not matched.append(topic)) == [498, 499, 500]
+    assert len(matched) < 10
+
+
+@pytest.mark.parametrize("topics", [5, 100, 1000])
+def test_long_history_matches_a_topic_at_most_twice_for_each_message(tmp_path, monkeypatch, topics) -> None:
+    monkeypatch.setattr("covey.mesh.topics.storage.store._PAGE_MESSAGES", 20)
+    matched = []
+
+    def matches(topic: str) -> bool:
+        matched.append(topic)
+        return int(topic) % 5 > 0
+
+    with opened(tmp_path / "db") as store:
+        store.add([message(str(number % topics), number) for number in range(1000)])
+        assert stored(store, 0, matches) == [number for number in range(1000) if number % 5]
+    assert len(matched) <= 2000
+
+
+def test_eviction_leaves_no_series_or_publisher_of_an_evicted_run(tmp_path: Path) -> None:
+    with opened(tmp_path / "db", max_size=100_000) as store:
+        store.add([message("old", 1, encoding=KEEP, uuid=UUID(int=10**6))])
+        store.add(runs_of_a_job(2000, encoding=KEEP))
+        left = len(stored(store))
+        assert left < 1000
+        assert (newest(store), store.topics) == ({"old": 1, "job": 2000}, 2)
+        for table in ("series", "publishers"):
+            assert store._execute(f"SELECT count(*) FROM {table}").fetchone() == (left,)
+
+
+def test_a_forget_compares_only_the_last_runs(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("covey.mesh.topics.storage.heads._MAX_RUNS", 10)
+    with opened(tmp_path / "db") as store:
+        store.add([replace(run, name=str(run.published)) for run in runs_of_a_job(200, encoding=KEEP)])
+        dated = []
+        of_value = store._dates.of_value
+        monkeypatch.setattr(store._dates, "of_value", lambda *row: dated.append(row) or of_value(*row))
+        store.forget({("job", UUID(int=200)): 200})
+        assert newest(store) == {"job": 199}
+    assert len(dated) < 30
