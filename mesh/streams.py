@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
@@ -14,16 +14,38 @@ from covey.errors import StateError
 from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 
-from .events import AnyEvent, Entered, Evasive, Event, Exited, Missed, Recovered, Shout, Whisper
+from .events import (
+    AnyEvent,
+    Entered,
+    Evasive,
+    Event,
+    Exited,
+    Joined,
+    Left,
+    Missed,
+    Offered,
+    Recovered,
+    Shout,
+    Whisper,
+    Withdrew,
+)
 from .headers import size_of
+from .peer import Peer
 
 T = TypeVar("T")
 EVENTS_LIMIT = 10_000
 """Maximum events queued per reader; beyond that, the oldest are replaced by a `Missed` with their count."""
 _MAX_BYTES = 256 << 20
-"""Maximum bytes of whispers and shouts queued per reader."""
+"""Maximum bytes of messages and peer snapshots queued per reader."""
 _MAX_EARLY_BYTES = 16 << 20
 """The byte limit until the first reader appears, which may never happen."""
+_MAX_EARLY_CHANGE_BYTES = 2 << 20
+"""The part of that for the changes of peers: one or two thousand. Beyond it, the first reader starts with the current
+peers instead, so a program that never reads events holds none of departed nodes."""
+_PEER_SIZE = 1500
+_NAME_SIZE = 120
+"""Approximate bytes of a peer's snapshot, and of each of its groups and services."""
+_CHANGES = Entered, Exited, Evasive, Joined, Left, Offered, Withdrew
 _NODE_STOPPED = "the node has left the mesh"
 
 
@@ -48,6 +70,9 @@ class DropQueue(Generic[T]):
     def set_max_bytes(self, max_bytes: int) -> None:
         """Raise the byte limit."""
         self._max_bytes = max_bytes
+
+    def __iter__(self) -> Iterator[T]:
+        return (item for item, _ in self._items)
 
     def __len__(self) -> int:
         return len(self._items)
@@ -110,27 +135,33 @@ class EventStream:
         self._queue: DropQueue[Event] = DropQueue(EVENTS_LIMIT, max_bytes)
         self._reported = 0
         """The number of dropped events already reported to the reader."""
+        self._last_peer: Peer | None = None
 
     @property
     def missed(self) -> int:
         """Number of events that were dropped because this reader was too slow."""
         return self._queue.dropped
 
-    def attach_reader(self) -> None:
-        """Switch to the normal byte limit, now that the stream has a reader."""
-        self._queue.set_max_bytes(_MAX_BYTES)
-
     def put(self, event: Event) -> None:
         """Queue an event, and count any that it evicts as missed."""
-        if isinstance(event, (Whisper, Shout)):
-            size = sum(map(len, event.frames))
-        elif isinstance(event, (Entered, Evasive, Exited)):
-            size = size_of(event.peer.headers)
-        else:
-            size = 0
+        self._put(event, self._added_size(event))
+
+    def _put(self, event: Event, size: int) -> None:
         before = self._queue.dropped
         self._queue.put(event, size)
         self._bus.missed += self._queue.dropped - before
+
+    def _added_size(self, event: Event) -> int:
+        """Return the bytes that the next event adds. The events of one change share a snapshot of their peer."""
+        if isinstance(event, (Whisper, Shout)):
+            return sum(map(len, event.frames))
+        if not isinstance(event, _CHANGES):
+            return 0
+        peer = event.peer
+        if peer is self._last_peer:
+            return _NAME_SIZE
+        self._last_peer = peer
+        return _PEER_SIZE + size_of(peer.headers) + _NAME_SIZE * (len(peer.groups) + len(peer.services))
 
     def end(self) -> None:
         """End the iteration after the queued events."""
@@ -168,6 +199,47 @@ class EventStream:
         await self.aclose()
 
 
+class _EarlyStream(EventStream):
+    """The stream of the first reader, which buffers events until that reader appears."""
+
+    def __init__(self, bus: EventBus) -> None:
+        super().__init__(bus, _MAX_EARLY_BYTES)
+        self._has_reader = False
+        self._change_bytes = 0
+        self._skipped = 0
+        """The changes of peers that were discarded. Once some are, all are."""
+
+    def put(self, event: Event) -> None:
+        """Queue an event, unless it is one of too many changes of peers."""
+        if self._has_reader or not isinstance(event, _CHANGES):
+            super().put(event)
+            return
+        if self._skipped:
+            self._skipped += 1
+            return
+        size = self._added_size(event)
+        self._put(event, size)
+        self._change_bytes += size
+        if self._change_bytes > _MAX_EARLY_CHANGE_BYTES:
+            others = [queued for queued in self._queue if not isinstance(queued, _CHANGES)]
+            self._skipped = len(self._queue) - len(others)
+            self._refill(others)
+
+    def attach_reader(self, present: Iterable[Event]) -> None:
+        """Switch to the normal limits, and let the current state stand in for any discarded changes."""
+        self._has_reader = True
+        self._queue.set_max_bytes(_MAX_BYTES)
+        if self._skipped:
+            self._queue.dropped += self._skipped
+            self._bus.missed += self._skipped
+            self._refill([*present, *self._queue])
+
+    def _refill(self, events: Iterable[Event]) -> None:
+        self._queue.clear()
+        for event in events:
+            super().put(event)
+
+
 class EventBus:
     """Fans one node's events out to all its readers. Early events are buffered for the first reader.
 
@@ -185,7 +257,7 @@ class EventBus:
         self.at_end: list[Callable[[], None]] = []
         self.awaited: list[EventStream] = []
         self._streams: weakref.WeakSet[EventStream] = weakref.WeakSet()
-        self._early: EventStream | None = EventStream(self, _MAX_EARLY_BYTES)
+        self._early: _EarlyStream | None = _EarlyStream(self)
         self._streams.add(self._early)
         self._waiters: dict[asyncio.Future[None], None] = {}
         """Not a set, which would wake them in the order of their addresses in memory."""
@@ -205,13 +277,13 @@ class EventBus:
 
         Args:
             present: synthetic events that describe the current state to a late reader. The first reader gets
-                the real events since startup instead.
+                the real events since startup instead, unless those were too many.
         """
         if self._early is not None:
-            stream = self._early
+            first = self._early
             self._early = None
-            stream.attach_reader()
-            return stream
+            first.attach_reader(present)
+            return first
         stream = EventStream(self)
         for event in present:
             stream.put(event)

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from covey.mesh.events import Entered, Missed, Recovered, Whisper
+from covey.mesh.events import Entered, Exited, Missed, Offered, Recovered, Whisper
 from covey.mesh.peer import Peer
 from covey.mesh.streams import EVENTS_LIMIT, EventBus
 
@@ -114,3 +114,24 @@ async def test_a_closed_reader_receives_nothing_more() -> None:
     bus.emit(Entered(PEER))
     with pytest.raises(StopAsyncIteration):
         await anext(stream)
+
+
+@pytest.mark.parametrize(("services", "changes"), [(0, 2000), (200, 100)])
+async def test_after_many_changes_the_first_reader_starts_with_the_present(services, changes) -> None:
+    bus = EventBus()
+    bus.emit(Whisper(PEER, (b"early",)))
+    offered = frozenset(map(str, range(services)))
+    for _ in range(changes):
+        bus.emit(Offered(Peer(UUID(int=2), "b", "", services=offered), "0"))
+    bus.emit(Whisper(PEER, (b"late",)))
+    assert (len(bus._early._queue), bus.missed) == (2, 0)
+    stream = bus.open([Entered(PEER)])
+    bus.emit(Exited(PEER, "goodbye"))
+    bus.end()
+    whispers = [Whisper(PEER, (b"early",)), Whisper(PEER, (b"late",))]
+    assert [event async for event in stream] == [
+        Missed(changes),
+        Entered(PEER),
+        *whispers,
+        Exited(PEER, "goodbye"),
+    ]
