@@ -14,7 +14,7 @@ from __future__ import annotations
 from math import inf
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_SENDERS, BoundedTable
 from covey.values import Value
 
 _STEP = 1.1
@@ -59,7 +59,7 @@ class BeaconSettings(Value):
     """New nodes per second that one address may report in open beacons, after a burst of 500."""
     goodbyes: int = 2
     """Number of goodbye datagrams, as one may be lost."""
-    known: int = 20_000
+    known: int = MAX_SENDERS
     """Maximum number of tracked nodes; the longest-silent one is evicted."""
     calm_after: float = 5.0
     """Time without membership changes after which reads are delayed, so that datagrams are read in batches."""

@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Container
+from typing import NamedTuple
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable, NodeTable
 from covey.unexpected import contained
 
 from ..medium import SightingSink
 from ..record import Record
 from ..sighting import Sighting
 from .wire import GossipCodec
+
+
+class _Report(NamedTuple):
+    """An accepted value, and its sighting."""
+
+    value: str
+    sighting: Sighting
+    seal: int | None
 
 
 class SightingReporter:
@@ -47,14 +56,27 @@ class SightingReporter:
         self._seals: BoundedTable[int, None] = BoundedTable(4 * limit)
         """Hashes of the sealed records that were reported. Their sequences cannot be compared, because each node that
         publishes a member uses its own."""
-        self._reports: BoundedTable[str, tuple[str, Sighting]] = BoundedTable(limit)
-        """The last accepted value of each key, and its sighting."""
-        self._keys: BoundedTable[UUID, str] = BoundedTable(limit)
+        self._reports: NodeTable[str, _Report] = NodeTable(
+            limit, lambda _key, report: self._may_be_running(report.sighting.uuid), on_release=self._unseal
+        )
+        """The last accepted value of each key."""
+        self._keys: NodeTable[UUID, str] = NodeTable(limit, lambda uuid, _key: self._may_be_running(uuid))
         """The reported nodes, with the key of their latest tuple."""
         self._watched: BoundedTable[UUID, float] = BoundedTable(limit)
         """Nodes that may be missing, and when to stop watching each."""
-        self._left: BoundedTable[UUID, None] = BoundedTable(limit)
+        self._left: BoundedTable[UUID, None] = BoundedTable(MAX_NODES)
         """Nodes that have said goodbye since they were last reported."""
+
+    def _may_be_running(self, uuid: UUID) -> bool:
+        return uuid in self._watched or not self._is_missing(uuid)
+
+    def _unseal(self, report: _Report) -> None:
+        """Accept a released value again, because its node may return from a long partition.
+
+        Repeating it had the same effect while it was remembered. The values that it has replaced remain replays.
+        """
+        if report.seal is not None:
+            self._seals.pop(report.seal, None)
 
     def key_of(self, uuid: UUID) -> str | None:
         """Return the key of a reported node's latest tuple."""
@@ -62,7 +84,7 @@ class SightingReporter:
 
     def has_reported(self, key: str, value: str) -> bool:
         """Return whether this is the last accepted value of a key."""
-        return key in self._reports and self._reports[key][0] == value
+        return key in self._reports and self._reports[key].value == value
 
     def handle_goodbye(self, uuid: UUID) -> None:
         """Report a node again only if its tuple is refreshed or replaced."""
@@ -82,7 +104,7 @@ class SightingReporter:
         """Report a known tuple again if its node is missing."""
         if key not in self._reports:
             return
-        _, sighting = self._reports[key]
+        sighting = self._reports[key].sighting
         if self._is_missing(sighting.uuid):
             self._left.pop(sighting.uuid, None)
             self.watch(sighting.uuid, now)
@@ -91,8 +113,8 @@ class SightingReporter:
 
     def report_missing(self, live_keys: Container[str], now: float) -> None:
         """Report all missing nodes whose tuples have not expired, except those that said goodbye."""
-        for key, (_, sighting) in list(self._reports.items()):
-            if key in live_keys and sighting.uuid not in self._left:
+        for key, report in list(self._reports.items()):
+            if key in live_keys and report.sighting.uuid not in self._left:
                 self.handle_refresh(key, now)
 
     def watch(self, uuid: UUID, now: float) -> None:
@@ -107,7 +129,7 @@ class SightingReporter:
                 del self._watched[uuid]
         if not self._watched and not also:
             return []
-        nodes = ((key, sighting.uuid) for key, (_, sighting) in self._reports.items())
+        nodes = ((key, report.sighting.uuid) for key, report in self._reports.items())
         return [key for key, uuid in nodes if uuid in self._watched or uuid in also]
 
     def _accept(self, key: str, value: str, record: Record) -> bool:
@@ -115,7 +137,7 @@ class SightingReporter:
         if record.sequence is None:
             # An open tuple's key is the UUID, so a second key is another spelling of it.
             return self._keys.get(record.uuid, key) == key
-        seal = hash(base64.b64decode(value.partition("|")[0]))
+        seal = _seal_of(value)
         is_new = seal not in self._seals
         if is_new:
             self._seals[seal] = None
@@ -132,6 +154,10 @@ class SightingReporter:
         )
         self._keys[record.uuid] = key
         self._left.pop(record.uuid, None)
-        self._reports[key] = value, sighting
+        self._reports[key] = _Report(value, sighting, _seal_of(value) if is_sealed else None)
         self.watch(record.uuid, now)
         self._sink(sighting)
+
+
+def _seal_of(value: str) -> int:
+    return hash(base64.b64decode(value.partition("|")[0]))

@@ -13,7 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING, Self
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import CoveyError, EndpointError, ResourceError
 from covey.logs import get_logger
@@ -139,7 +139,7 @@ class GossipSource:
             self._core, self._process, self._hub_connected, self._flush, relays, self._synced, on_disconnect
         )
         self._client_addresses: dict[str, SocketAddress] = {}
-        self._echoed: BoundedTable[bytes, None] = BoundedTable(_MAX_TUPLES)
+        self._echoed: BoundedTable[bytes, None] = BoundedTable(MAX_NODES)
         self._stack = AsyncExitStack()
         self._task: asyncio.Task[None] | None = None
         self._timer = EarliestTimer(self._handle_timeout)

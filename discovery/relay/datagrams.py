@@ -11,7 +11,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.rate_limits import TokenBucket
 
 from .framing import member_digest
@@ -23,8 +23,8 @@ _RELEASE = Forward(NOBODY, 1, b"")
 """Tells a hub that none of the member's peers is reached through a hub any more."""
 _FORWARD_LIMIT = (2000.0, 20_000.0)
 """Rate per second and burst of one member's datagrams. A newcomer sends a few to every other member."""
-_MAX_MEMBERS = 20_000
-"""The recipients that are remembered, as many as a hub forwards for."""
+_MAX_MEMBERS = 2 * MAX_NODES
+"""The latest recipients, which are remembered in case a hub returns their datagrams."""
 _MAX_ATTEMPTS = 8
 """Maximum number of hubs that are tried for one datagram. A datagram to a dead node is returned by each of them, so
 this bounds its cost."""

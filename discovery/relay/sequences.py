@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import time
 from bisect import insort
+from collections.abc import Container
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import NodeTable
 
 _WINDOW = 10_000_000
 """Microseconds by which a message may be older than the newest one of its sender."""
@@ -29,11 +30,13 @@ class ReplayWindow:
     """Accepts each sequence number of a sender once.
 
     A member's requests travel on separate connections and can be reordered, so strict ordering is not
-    required.
+    required. Beyond `max_senders`, it forgets those that are not `connected` first.
     """
 
-    def __init__(self, max_senders: int) -> None:
-        self._recent: BoundedTable[UUID, list[int]] = BoundedTable(max_senders)
+    def __init__(self, max_senders: int, connected: Container[UUID] = ()) -> None:
+        self._recent: NodeTable[UUID, list[int]] = NodeTable(
+            max_senders, lambda sender, _: sender in connected, remembered=max_senders
+        )
 
     def accept(self, sender: UUID, sequence: int) -> bool:
         """Return whether a number is new, and record it."""

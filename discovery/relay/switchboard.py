@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Generic, TypeVar
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_SENDERS, BoundedTable
 
 from .sequences import ReplayWindow
 from .wire import Request
@@ -33,7 +33,7 @@ class Switchboard:
         self.nonce = nonce
         self._members: BoundedTable[UUID, dict[str, bytes]] = BoundedTable(_MAX_MEMBERS)
         """The routing ids of each member's gossip connections by their addresses, the newest last."""
-        self._replay = ReplayWindow(_MAX_MEMBERS)
+        self._replay = ReplayWindow(MAX_SENDERS, self._members)
         self._pairs: Counter[UUID] = Counter()
 
     def admit(self, request: Request) -> bool:

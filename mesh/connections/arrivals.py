@@ -7,14 +7,14 @@ give up without such a node waits here first: `get`, `call`, `wait_for_listeners
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
 from uuid import UUID, uuid4
 
 from covey import timers
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable, NodeTable
 from covey.discovery.sighting import announces
 from covey.timeouts import Timeout
 
@@ -31,21 +31,28 @@ class Arrivals:
     Args:
         round_trip: returns the seconds of a round trip to a node, or to the seeds if the node is unknown.
         timeout: the time without progress after which a node or seed is no longer waited for.
+        peers: the nodes that have entered.
 
     Attributes:
         expected_until: returns the loop time before which no node is given up, because others keep entering.
     """
 
-    def __init__(self, round_trip: Callable[[UUID], float], timeout: Timeout) -> None:
+    def __init__(
+        self, round_trip: Callable[[UUID], float], timeout: Timeout, peers: Container[UUID] = ()
+    ) -> None:
         self.expected_until: Callable[[], float] = lambda: -inf
         self._round_trip = round_trip
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
-        self._progress_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
+        self._progress_at: NodeTable[UUID, float] = NodeTable(
+            _MAX_NODES, lambda key, _: key in self._seeds or self._is_expected(key)
+        )
         """The expected nodes and seeds, and when each last made progress."""
-        self._announced_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
-        self._overdue_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
-        self._reported_round_trips: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
+        self._announced_at: NodeTable[UUID, float] = NodeTable(
+            _MAX_NODES, lambda uuid, _: uuid in peers or self._is_expected(uuid)
+        )
+        self._overdue_at: BoundedTable[UUID, float] = BoundedTable(MAX_NODES)
+        self._reported_round_trips: BoundedTable[UUID, float] = BoundedTable(MAX_NODES)
         self._seeds: set[UUID] = set()
         self._changed = asyncio.Event()
 

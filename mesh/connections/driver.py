@@ -85,7 +85,7 @@ class PeerDriver(MembershipHost, ABC):
         self.membership = Membership(config.uuid, config.mesh, config.timings, self, owner.new_announcer)
         self.table = self.membership.table
         self.announcer = self.membership.announcer
-        self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
+        self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL, self.table.peers)
         self._answers: Answers | None = None
         self.hold = PeerHold(is_active=config.trust is not None and config.trust.enforces_permissions)
         self.outage: LaterHold | None = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import NodeTable
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, SwitchListener
@@ -33,7 +33,9 @@ class HubMonitor(SwitchListener):
         self._host = host
         self._clock = host.clock
         self._is_closed = False
-        self._served: BoundedTable[UUID, None] = BoundedTable(_MAX_MEMBERS)
+        self._served: NodeTable[UUID, None] = NodeTable(
+            _MAX_MEMBERS, lambda uuid, _: uuid in self._table.paths
+        )
         """The members that this hub has forwarded for before they became its peers."""
 
     def close(self) -> None:

@@ -138,6 +138,8 @@ class LostNodes:
         if self._may_give_up(path, now, is_only_on_link=is_only_on_link):
             _log.debug("%s: given up until it is reported again", uuid)
             self._retries.find.cancel(uuid)
+            if _has_ended(path) and uuid not in self._table.records:
+                self.forget(uuid)
             return
 
         delay = self._retries.find.delay(uuid)
@@ -167,8 +169,8 @@ class LostNodes:
 
     def _is_urgent(self, path: Path) -> bool:
         """Whether a node needs frequent attempts, instead of ones that back off."""
-        if isinstance(path.failure, ConnectionRefusedError) and not path.is_indirect:
-            return False  # Its process has ended. Behind NAT, the refusal could be the router's.
+        if _has_ended(path):
+            return False
         if path.is_manual:
             return True  # No backend will report it.
         if _is_reported_since_loss(path):
@@ -193,6 +195,11 @@ def _returns_by_itself(record: PeerRecord) -> bool:
     """Whether a node is known only from the link or the cluster, where a backend reports its return."""
     sources = {sighting.via for sighting in record.path.sightings} | {record.via}
     return sources <= _LOCAL and not sources.isdisjoint(_REPEATING)
+
+
+def _has_ended(path: Path) -> bool:
+    """Whether a node's process has ended. Behind NAT, a refusal could be the router's."""
+    return isinstance(path.failure, ConnectionRefusedError) and not path.is_indirect
 
 
 def _is_reported_since_loss(path: Path) -> bool:

@@ -207,7 +207,8 @@ class Path:
 
     def set_failure(self, failure: OSError | None) -> None:
         """Record the result of an attempt to connect. It changes no state, because the node may just be dead."""
-        self.failure = failure
+        # A traceback would keep the attempt's frames and socket alive.
+        self.failure = None if failure is None else failure.with_traceback(None)
 
     def tried_hubs(self) -> None:
         """Record that this node has queried it through hubs because it was silent."""

@@ -11,14 +11,15 @@ old value. Any other delivers it, because a program may want the value of each s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 from uuid import UUID
 
 import msgspec
 
-from covey.bounded import BoundedTable
+from covey.bounded import BoundedTable, NodeTable
 from covey.logs import get_logger
 from covey.system.clock import ClockSteps
 
@@ -63,6 +64,9 @@ _LEFT_AFTER_EVICTION = 0.9
 """Evicting a tenth at once avoids scanning the table for each new topic."""
 _MAX_RIVALS = 6
 """The values of a topic that are held besides its current one: enough for the values and last words of three nodes."""
+_MAX_DEPARTED = 32
+"""The publishers that stay on record although they have left, and no value of theirs is held. Each run of a periodic
+job is a new publisher, and each subscription pays for it."""
 _WITHOUT_DATA = -1
 """The encoding of a value whose topic and data the ledger has discarded."""
 _RESEND_TIME = 10.0
@@ -101,6 +105,29 @@ class _State(msgspec.Struct, gc=False):
         return next(
             (value for value in self.values if value.keep and value.publisher.uuid == publisher), None
         )
+
+
+class _Timestamps:
+    """A timestamp for each publisher and topic."""
+
+    def __init__(self, is_in_use: Callable[[UUID, Iterable[int]], bool]) -> None:
+        self.publishers: NodeTable[UUID, BoundedTable[int, float]] = NodeTable(
+            _MAX_TOPICS, is_in_use, remembered=_MAX_DEPARTED
+        )
+        """The timestamps of each publisher, by the hash of the topic."""
+
+    def get(self, topic: str, publisher: UUID) -> float:
+        """Return a timestamp; -1 if there is none."""
+        timestamps = self.publishers.get(publisher)
+        return -1 if timestamps is None else timestamps.get(hash(topic), -1)
+
+    def set(self, topic: str, publisher: UUID, timestamp: float) -> None:
+        """Record a timestamp."""
+        timestamps = self.publishers.get(publisher)
+        if timestamps is None:
+            timestamps = BoundedTable(_MAX_TOPICS)
+            self.publishers[publisher] = timestamps
+        timestamps[hash(topic)] = timestamp
 
 
 class FilteredReplay(NamedTuple):
@@ -152,14 +179,22 @@ class Ledger:
         self._awaited: dict[str, _Message] = {}
         """The values that false last words have hidden, and that their publishers are expected to send again."""
         self._resend_timer: asyncio.TimerHandle | None = None
-        self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
-        """By topic and publisher, the timestamp of the last message that arrived outside the publisher's order."""
-        self._forgotten: BoundedTable[int, float] = BoundedTable(_MAX_TOPICS)
-        """By topic and publisher, the timestamp up to which values are forgotten. A keeper may learn that later."""
-        self._presumed_dead: BoundedTable[UUID, set[str]] = BoundedTable(_MAX_TOPICS)
-        """The authors of the last words that it holds, with the topics on which those hide a value of `retain`."""
         self._present: set[UUID] = set()
         """Publishers of kept values that are still in the mesh."""
+        self._conflating: set[UUID] = set()
+        """Publishers of conflated messages that are still in the mesh."""
+        # A method would form a cycle, which keeps the ledger of each `get` alive until the next garbage collection.
+        is_in_use = partial(_is_in_use, self._states, (self._present, self._conflating))
+        self._out_of_order = _Timestamps(is_in_use)
+        """The last messages that arrived outside their publishers' order."""
+        self._forgotten = _Timestamps(is_in_use)
+        """The timestamps up to which values are forgotten. A keeper may learn that later."""
+        self._presumed_dead: NodeTable[UUID, dict[int, str | None]] = NodeTable(
+            _MAX_TOPICS, is_in_use, remembered=_MAX_DEPARTED
+        )
+        """The authors of last words. The hash of each topic maps to its name if they hide a value of `retain`."""
+        self._history: BoundedTable[int, None] = BoundedTable(_MAX_TOPICS)
+        """Hashes that identify the messages from keepers' histories."""
         self._steps = ClockSteps()
         self._followed_steps = 0
         """The nanoseconds of steps of this machine's clock that the recorded dates include."""
@@ -177,7 +212,7 @@ class Ledger:
             ignore_position: deliver a kept value even if it is older than `position`. It may have been conflated away,
                 or hidden by last words.
         """
-        received_until = self._out_of_order.get(_key(messages[0]), -1)
+        received_until = self._out_of_order.get(messages[0].topic, messages[0].publisher.uuid)
         after = received_until
         if position and not ignore_position:
             after = max(received_until, position)
@@ -219,14 +254,15 @@ class Ledger:
         if not self.holds_values and not is_state(message):
             return False
         self._follow_clock()
-        key = _key(message)
+        publisher = message.publisher.uuid
         if is_last_words(message):
             # Their timestamp shows only when they were set. The keeper's date for them is the one that all readers get.
             is_due = position != inf
             self._check_order(message)
         else:
             # Up to `position`, the publisher sends its messages itself. Another keeper may have sent this one.
-            is_due = message.published > position and message.published != self._out_of_order.get(key)
+            is_repeated = message.published == self._out_of_order.get(message.topic, publisher)
+            is_due = message.published > position and not is_repeated
             is_due = is_due or (position != inf and self._has_earlier_date(message))
         if not is_due:
             return False
@@ -240,7 +276,7 @@ class Ledger:
             is_added = not self._is_succeeded(state, message) and self._add(state, message)
             is_admitted = is_added and not ends_nothing
         if is_admitted and not is_last_words(message):
-            self._out_of_order[key] = message.published
+            self._out_of_order.set(message.topic, publisher, message.published)
         self._apply_limits()
         return is_admitted
 
@@ -251,7 +287,7 @@ class Ledger:
         state = self._states.get(hash(copy.topic))
         known = None if state is None else state.value_of(writer)
         received_until = -1 if known is None else known.published
-        return self.admit_stored(copy, max(received_until, self._forgotten.get(_key(copy), -1)))
+        return self.admit_stored(copy, max(received_until, self._forgotten.get(copy.topic, writer)))
 
     def as_shown(self, message: _Message) -> _Message:
         """Return a message as applications get it: a value of `retain` is `stored` only once its writer is gone."""
@@ -302,9 +338,9 @@ class Ledger:
 
     def admit_history(self, message: _Message) -> bool:
         """Return whether to deliver a message from a keeper's history, which another keeper may have sent already."""
-        key = hash((_key(message), message.published))
-        is_new = key not in self._out_of_order
-        self._out_of_order[key] = message.published
+        key = hash((message.topic, message.publisher.uuid, message.published))
+        is_new = key not in self._history
+        self._history[key] = None
         return is_new
 
     def admit_will(self, message: _Message) -> _Message | None:
@@ -339,7 +375,7 @@ class Ledger:
             stored=True,
         )
         self._present.discard(author.uuid)
-        self._presumed_dead.setdefault(author.uuid, set())
+        self._presume_dead(will)
         self._delete(state, deletion)
         return deletion
 
@@ -390,7 +426,7 @@ class Ledger:
             held = postponed(known, sent)
         else:
             held = latest if self.holds_values else _without_data(latest)
-            self._presumed_dead.setdefault(will.publisher.uuid, set())
+            self._presume_dead(will)
         self._set_values(state, [*(value for value in state.values if value is not known), held])
         if state.current is held:
             self._schedule_repeat(latest)
@@ -437,23 +473,29 @@ class Ledger:
             self._present.discard(writer)
 
     def _note_death(self, state: _State, will: _Message) -> None:
-        author = will.publisher.uuid
-        hidden_topics = self._presumed_dead.setdefault(author, set())
-        value = state.value_of(author)
-        if not self.holds_values and value is not None and is_retained(value):
-            hidden_topics.add(will.topic)
+        value = state.value_of(will.publisher.uuid)
+        hides_retained = not self.holds_values and value is not None and is_retained(value)
+        self._presume_dead(will, hides_retained=hides_retained)
+
+    def _presume_dead(self, will: _Message, *, hides_retained: bool = False) -> None:
+        topics = self._presumed_dead.setdefault(will.publisher.uuid, {})
+        key = hash(will.topic)
+        topics[key] = will.topic if hides_retained else topics.get(key)
 
     def note_conflated(self, message: _Message) -> None:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""
         # The author of presumed last words may return, and repeat a value with an earlier timestamp.
-        if not (message._properties and is_presumed(message)):
-            self._out_of_order[_key(message)] = message.published
+        if message._properties and is_presumed(message):
+            return
+        publisher = message.publisher.uuid
+        if not message.stored:
+            self._conflating.add(publisher)
+        self._out_of_order.set(message.topic, publisher, message.published)
 
     def forget(self, topic: str, publisher: UUID, until: float = inf) -> None:
         """Record that a publisher has forgotten its values on a topic up to a timestamp."""
         self.on_forget(topic, publisher)
-        key = hash((topic, publisher))
-        self._forgotten[key] = max(until, self._forgotten.get(key, -1))
+        self._forgotten.set(topic, publisher, max(until, self._forgotten.get(topic, publisher)))
         state = self._states.get(hash(topic))
         if state is None:
             return
@@ -473,9 +515,11 @@ class Ledger:
 
     def publisher_entered(self, publisher: UUID) -> None:
         """Withdraw the last words of a publisher that was taken for dead."""
+        if publisher in self._out_of_order.publishers:
+            self._conflating.add(publisher)
         if publisher not in self._presumed_dead:
             return
-        hidden_topics = self._presumed_dead.pop(publisher)
+        hidden_topics = filter(None, self._presumed_dead.pop(publisher).values())
         for state in self._states.values():
             self._remove(state, lambda value: value.publisher.uuid == publisher and is_last_words(value))
             if (
@@ -492,6 +536,9 @@ class Ledger:
     def publisher_exited(self, publisher: UUID) -> None:
         """Record that a publisher's kept values are gone."""
         self._present.discard(publisher)
+        self._conflating.discard(publisher)
+        if publisher in self._out_of_order.publishers:
+            self._out_of_order.publishers.move_to_end(publisher)  # A keeper's copies are about to arrive.
 
     def publisher_expelled(self, publisher: UUID) -> None:
         """Record that a publisher is no longer trusted, so that none of its values is repeated."""
@@ -585,11 +632,11 @@ class Ledger:
 
     def _rewind(self, state: _State, will: _Message) -> None:
         """Let a peer that returns repeat the value that its last words hide, and replay what they have overtaken."""
-        key = _key(will)
-        value = state.value_of(will.publisher.uuid)
+        author = will.publisher.uuid
+        value = state.value_of(author)
         position = will.published if value is None else min(will.published, value.published - 1)
-        if self._out_of_order.get(key, 0) > position:
-            self._out_of_order[key] = position
+        if self._out_of_order.get(will.topic, author) > position:
+            self._out_of_order.set(will.topic, author, position)
 
     def _delete(self, state: _State, deletion: _Message) -> bool:
         """Record a deletion, and return whether it ends the current value."""
@@ -745,5 +792,13 @@ def _size(value: _Message) -> int:
     return len(value.topic) + len(value.data)
 
 
-def _key(message: _Message) -> int:
-    return hash((message.topic, message.publisher.uuid))
+def _is_in_use(
+    states: Mapping[int, _State], running: Iterable[Container[UUID]], publisher: UUID, topics: Iterable[int]
+) -> bool:
+    """Return whether a publisher is running, or has a value or deletion on one of the topics with these hashes."""
+    if any(publisher in publishers for publishers in running):
+        return True
+    for state in filter(None, map(states.get, topics)):
+        if any(held and held.publisher.uuid == publisher for held in (*state.values, state.deletion)):
+            return True
+    return False

@@ -19,7 +19,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.bounded import BoundedTable
+from covey.bounded import NodeTable
 from covey.errors import OptionError, ProtocolError
 from covey.values import Value
 
@@ -40,7 +40,7 @@ _RETRIES_WITHOUT_MAILBOX = 4
 """After this many retries, datagrams probably do not arrive, and a solicitation is worth a connection to the
 mailbox."""
 _MAX_VERSIONS = 20_000
-"""The nodes whose version is remembered. One that dies keeps its entry, so this bounds the memory."""
+"""The nodes whose version is remembered. That is far more than a mesh has, and only bounds the memory."""
 _MIN_PRUNED = 1000
 """Up to this many prospects, those of unknown nodes are not searched for and removed. The search visits all of them,
 and so few take little memory."""
@@ -82,7 +82,9 @@ class Prospects:
         self._release = release
         self._prospects: dict[UUID, _Prospect] = {}
         self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
-        self._versions: BoundedTable[UUID, int] = BoundedTable(_MAX_VERSIONS)
+        self._versions: NodeTable[UUID, int] = NodeTable(
+            _MAX_VERSIONS, lambda uuid, _: uuid in self._prospects or uuid in self._sessions
+        )
         self._early_interests: dict[UUID, Interest] = {}
         """The interests that came on connections while their node was unknown, and so could not be solicited."""
         self._prune_at = _MIN_PRUNED

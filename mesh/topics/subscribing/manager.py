@@ -45,7 +45,7 @@ _ESTABLISHED = StreamState.LIVE, StreamState.INTERRUPTED
 _MAX_DEPARTED = MAX_NODES
 """Maximum number of departed peers whose progress is kept. It covers a partition of the largest mesh."""
 _MAX_COUNTS = 100_000
-"""Maximum total of the numbers that their readers hold. One departed publisher can have this many topics."""
+"""Maximum total of their `Progress.size`. One departed publisher can have this many topics."""
 _REVIEW_DELAY = 4.0
 """Seconds after a change until connections are reviewed. A passing command or a repeated `get` thus closes none."""
 _MANY_PUBLISHERS = 32
@@ -342,12 +342,10 @@ class SubscriptionManager(Registry):
         if is_expelled:
             for will in self.wills.of(uuid):
                 self._discard_will(will)
-        for subscription in self.subscriptions:
-            subscription.ledger.publisher_exited(uuid)
-            if is_expelled:
+        self._forget_publisher(uuid)
+        if is_expelled:
+            for subscription in self.subscriptions:
                 subscription.ledger.publisher_expelled(uuid)
-            if subscription.is_watch:
-                cast("TrafficWatch", subscription).forget_publisher(uuid)
         if connection is None:
             self._dead.pop(uuid, None)  # It was expelled while its last words were waiting.
             self.wills.remove(uuid)
@@ -364,7 +362,6 @@ class SubscriptionManager(Registry):
         if is_expelled:
             # If it is admitted again, what it has published meanwhile does not count as missed.
             connection.progress.stop_counting()
-        self._limit_counts()
         if not has_died:
             self.note_successors(uuid)  # The goodbye may have overtaken its last words.
             for will in self.wills.of(uuid):
@@ -380,6 +377,13 @@ class SubscriptionManager(Registry):
                 connection.give_up()
             self._deliver_wills(uuid)
         self._ask_keepers(connection.progress)
+        self._limit_counts()
+
+    def _forget_publisher(self, uuid: UUID) -> None:
+        for subscription in self.subscriptions:
+            subscription.ledger.publisher_exited(uuid)
+            if subscription.is_watch:
+                cast("TrafficWatch", subscription).forget_publisher(uuid)
 
     def _note_owed_answer(self, connection: Connection, *, has_died: bool) -> None:
         """Tell each `get` that a peer has exited, if it may have had values."""
@@ -405,15 +409,26 @@ class SubscriptionManager(Registry):
             for subscription in self.subscriptions:
                 subscription.publisher_lost(uuid)
         self._ask_keepers(progress)
+        self._pack(progress, keeps_details=has_died)
+        if has_died:
+            self._limit_counts()
+
+    def _pack(self, progress: Progress, *, keeps_details: bool) -> None:
+        """Shrink the progress at a departed peer, unless a connection is still advancing it."""
+        if not self._running_with(progress):
+            progress.pack(self.subscriptions, keeps_details=keeps_details)
+        elif not keeps_details:
+            progress.stop_counting()
 
     def _limit_counts(self) -> None:
         """Discard the numbers of the peers that departed first, until the rest fits `_MAX_COUNTS`."""
-        counts = sum(progress.count_numbers() for progress in self._departed.values())
-        for progress in self._departed.values():
+        detailed = [progress for progress in self._departed.values() if progress.streams]
+        counts = sum(progress.size() for progress in detailed)
+        for progress in detailed:
             if counts <= _MAX_COUNTS:
                 break
-            counts -= progress.count_numbers()
-            progress.stop_counting()
+            counts -= progress.size()
+            self._pack(progress, keeps_details=False)
 
     def _deliver_wills(self, uuid: UUID) -> None:
         """Deliver the last words of a peer that died to the subscriptions that may have its values."""
@@ -635,7 +650,7 @@ class SubscriptionManager(Registry):
         progress = self._departed.pop(uuid, None) or Progress()
         for connection in self._running_with(progress):
             connection.retire(at_once=True)
-        progress.rejoin()
+        progress.rejoin(self.subscriptions)
         return progress
 
     def _connect(self, uuid: UUID) -> None:
@@ -662,18 +677,17 @@ class SubscriptionManager(Registry):
         """Clean up after a connection, and replace it if it ended with an unexpected error."""
         connection = self._running.pop(task)
         uuid = connection.peer.uuid
-        # Kept values that arrived after its goodbye made it count as present again.
         if uuid not in self._peers:
             if not self._closed:
                 self._report_unserved(connection)
-            for subscription in self.subscriptions:
-                subscription.ledger.publisher_exited(uuid)
-            if connection.said_goodbye:
-                connection.progress.stop_counting()  # It never returns, so its numbers would only take memory.
+            self._forget_publisher(
+                uuid
+            )  # Values and reports that arrived after its exit made it count as present.
             if uuid not in self._dead or self._closed:
                 self.wills.remove(uuid)  # They may have arrived after its exit.
             elif self._dead[uuid][0] is connection:
                 self._deliver_wills(uuid)
+            self._pack(connection.progress, keeps_details=not connection.said_goodbye)
         if self._is_needed(connection):
             asyncio.get_running_loop().call_later(self._restart_after, self._replace_failed, uuid, connection)
 

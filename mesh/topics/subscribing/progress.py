@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import time
+from bisect import bisect_left
+from collections.abc import Iterable
+from struct import Struct
 from typing import Any
 
 from ..inbox import Inbox
@@ -18,6 +21,10 @@ _MAX_MESSAGE_RATE = 10_000_000
 _MAX_REACH = 60.0
 """Seconds before the first contact from which a publisher may report losses. With `_MAX_MESSAGE_RATE`, it bounds the
 count that a faulty publisher can add to `missed`."""
+_ROW = Struct("qQB??")
+"""A packed stream: the ID of its subscription, its position, its state, `is_complete` and `has_numbers`."""
+_STREAM_SIZE = 8
+"""A stream takes as much memory as this many of its numbers."""
 
 
 class Stream:
@@ -67,18 +74,57 @@ class Stream:
         self.last_words.pop(hash(topic), None)
 
 
+class _PackedStreams:
+    """Streams of which only the position and the state matter. A row takes 19 bytes, and a `Stream` 750."""
+
+    __slots__ = ("_rows",)
+
+    def __init__(self, streams: Iterable[Stream]) -> None:
+        rows = sorted(
+            (
+                one.subscription.id,
+                one.reader.position,
+                one.state.value,
+                one.is_complete,
+                one.reader.has_numbers,
+            )
+            for one in streams
+        )
+        self._rows = b"".join(_ROW.pack(*row) for row in rows)
+
+    def unpack(self, subscription: Inbox[Any]) -> Stream | None:
+        """Return a copy of a subscription's stream, if there is one."""
+        offsets = range(0, len(self._rows), _ROW.size)
+        index = bisect_left(
+            offsets, (subscription.id,), key=lambda offset: _ROW.unpack_from(self._rows, offset)
+        )
+        if index == len(offsets):
+            return None
+        key, position, state, is_complete, has_numbers = _ROW.unpack_from(self._rows, offsets[index])
+        if key != subscription.id:
+            return None
+        stream = Stream(subscription)
+        stream.reader.position = position
+        stream.reader.has_numbers = has_numbers
+        stream.state = StreamState(state)
+        stream.is_complete = is_complete
+        return stream
+
+
 class Progress:
     """The streams of all subscriptions from one publisher. One `Connection` at a time uses it.
 
     Attributes:
-        streams: by the ID of each subscription that the publisher knows of.
+        streams: by the ID of each subscription that the publisher knows of, except for packed ones.
         count: the number of messages received.
         has_received: whether any was for a subscription that awaits further ones.
         leaving_at: the publisher's messages after this timestamp are its last words; 0 until it leaves.
         stored: the patterns of the publisher's keepers; None until it has said whether it has any.
     """
 
-    __slots__ = ("_created_at", "_lost", "clock", "count", "has_received", "leaving_at", "stored", "streams")
+    __slots__ = (
+        "_created_at", "_lost", "_packed", "clock", "count", "has_received", "leaving_at", "stored", "streams",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.streams: dict[int, Stream] = {}
@@ -87,6 +133,7 @@ class Progress:
         self.has_received = False
         self.leaving_at = 0
         self.stored: list[TopicPattern] | None = None
+        self._packed: _PackedStreams | None = None
         self._lost = 0
         self._created_at = time.monotonic()
 
@@ -94,9 +141,40 @@ class Progress:
         """Return the stream of a subscription, creating it if necessary."""
         stream = self.streams.get(subscription.id)
         if stream is None:
-            stream = Stream(subscription)
+            stream = self._find(subscription) or Stream(subscription)
             self.streams[subscription.id] = stream
         return stream
+
+    def _find(self, subscription: Inbox[Any]) -> Stream | None:
+        stream = self.streams.get(subscription.id)
+        if stream is None and self._packed is not None:
+            return self._packed.unpack(subscription)
+        return stream
+
+    def pack(self, subscriptions: Iterable[Inbox[Any]], *, keeps_details: bool) -> None:
+        """Shrink the streams of a departed publisher. No connection may be using them.
+
+        Args:
+            subscriptions: all open ones.
+            keeps_details: whether to leave the streams that have numbers or last words, for an exact return.
+        """
+        self._unpack(subscriptions)
+        if not keeps_details:
+            self.stop_counting()
+        streams = self.streams
+        self.streams = {
+            key: one
+            for key, one in streams.items()
+            if keeps_details and (one.reader.numbers or one.last_words)
+        }
+        self._packed = _PackedStreams(one for key, one in streams.items() if key not in self.streams)
+
+    def _unpack(self, subscriptions: Iterable[Inbox[Any]]) -> None:
+        if self._packed is None:
+            return
+        for stream in filter(None, map(self._find, subscriptions)):
+            self.streams[stream.subscription.id] = stream
+        self._packed = None
 
     def remove(self, subscription: Inbox[Any]) -> None:
         """Forget a subscription that was closed."""
@@ -104,12 +182,12 @@ class Progress:
 
     def state(self, subscription: Inbox[Any]) -> StreamState:
         """Return the state of a subscription."""
-        stream = self.streams.get(subscription.id)
+        stream = self._find(subscription)
         return StreamState.STARTING if stream is None else stream.state
 
     def position(self, subscription: Inbox[Any]) -> int:
         """Return the timestamp up to which a subscription has the publisher's messages; 0 for none."""
-        stream = self.streams.get(subscription.id)
+        stream = self._find(subscription)
         return 0 if stream is None else stream.reader.position
 
     def delivered_until(self, subscription: Inbox[Any]) -> int:
@@ -137,8 +215,9 @@ class Progress:
             if stream.state is StreamState.LIVE:
                 stream.state = StreamState.INTERRUPTED
 
-    def rejoin(self) -> None:
+    def rejoin(self, subscriptions: Iterable[Inbox[Any]]) -> None:
         """Record that the publisher has entered again after it was declared gone."""
+        self._unpack(subscriptions)
         self.interrupt()
         for stream in self.streams.values():
             stream.needs_kept = True  # Its last words may have replaced its kept values meanwhile.
@@ -155,6 +234,10 @@ class Progress:
     def count_numbers(self) -> int:
         """Return how many numbers its readers hold."""
         return sum(len(stream.reader.numbers) for stream in self.streams.values())
+
+    def size(self) -> int:
+        """Return the memory that packing could free, as a count of numbers."""
+        return self.count_numbers() + _STREAM_SIZE * len(self.streams)
 
     def clamp_loss_count(self, count: int) -> int:
         """Limit a reported loss to what the publisher can have published."""

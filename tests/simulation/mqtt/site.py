@@ -23,9 +23,9 @@ from .model import Message
 PORT = 1883
 
 
-async def start_broker(world, lan, name):
+async def start_broker(world, lan, name, **options):
     """Return the process of a new broker on a host of its own."""
-    process = await world.host(name, lan).start_node()
+    process = await world.host(name, lan).start_node(**options)
     server = await process.enter(process.call(MqttServer, process.node, OpenAccess(), ClientLimits()))
     await process.run(server.listen(process.host.address, PORT))
     process.broker = server.broker

@@ -23,7 +23,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import current_values, even_if_incomplete, ping_publishers
 from covey.mesh.topics.current import current_of
@@ -72,8 +72,8 @@ publishers within that time, and copies that arrive late are still recognized.""
 _MAX_LAG = 300.0
 """Seconds by which a cover may be behind an overlapping one, and still hand over without a loss. A publisher that never
 catches up must not keep the old cover open for ever."""
-_MAX_PUBLISHERS = 10_000
-"""The publishers whose messages a cover can recognize as copies. It only bounds the memory."""
+_MAX_PUBLISHERS = 2 * MAX_NODES
+"""The publishers whose messages a cover can recognize as copies. The longest-silent one is evicted."""
 _MAX_REPLACED = 100
 """The replaced covers that stay open. Clients that keep changing their filters could otherwise cause any number."""
 _MAX_REASSIGNED = 1000
