@@ -20,6 +20,8 @@ from tests.lan.host import environment
 from tests.marks import not_on_windows
 from tests.messaging.helpers import soon
 
+pytestmark = pytest.mark.newest_python
+
 ROOT = Path(__file__).parents[1]
 EXAMPLES = ROOT / "examples"
 LINE_BY_LINE = "import sys; sys.stdout.reconfigure(line_buffering=True)\n"

@@ -21,6 +21,8 @@ from tests.lan.host import environment
 from tests.recording.messages import message
 from tests.waiting import until
 
+pytestmark = pytest.mark.newest_python
+
 ROOT = Path(__file__).parents[1]
 EXAMPLES = ROOT / "examples"
 

@@ -15,6 +15,8 @@ from tests.lan.forking import python_process
 from tests.lan.host import environment
 from tests.marks import not_on_windows
 
+pytestmark = pytest.mark.newest_python
+
 
 def run_program(code: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-W", "error", "-c", code]

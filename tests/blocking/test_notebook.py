@@ -16,6 +16,8 @@ from covey.blocking import logs, program
 from tests.blocking.test_blocking import run
 from tests.waiting import blocking_until
 
+pytestmark = pytest.mark.newest_python
+
 NOTEBOOK = Path(__file__).parents[2] / "examples" / "notebook.ipynb"
 RUN = """
 import sys, nbformat

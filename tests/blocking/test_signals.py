@@ -15,6 +15,8 @@ from covey.blocking.signals import Interrupted, Lock, signals
 from tests.blocking.test_blocking import run
 from tests.marks import not_on_windows
 
+pytestmark = pytest.mark.newest_python
+
 ALARM = signal.SIGBREAK if sys.platform == "win32" else signal.SIGUSR1
 
 

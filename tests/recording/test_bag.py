@@ -11,6 +11,8 @@ import covey
 from covey.errors import InvalidValue
 from tests.recording.messages import message, write
 
+pytestmark = pytest.mark.lowest_versions
+
 BY_ROS = """rosbag2_bagfile_information:
   version: 9
   storage_identifier: mcap

@@ -17,6 +17,8 @@ from covey.system.interfaces import interface_addresses, zone_number, zone_of
 from tests.conftest import LanFactory
 from tests.marks import linux_only
 
+pytestmark = pytest.mark.lowest_versions
+
 
 def query_ioctls():
     from covey.system import linux_interfaces

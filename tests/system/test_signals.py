@@ -10,6 +10,8 @@ import pytest
 
 from covey.system.signals import StopSignals, is_normal_end
 
+pytestmark = pytest.mark.newest_python
+
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGHUP")
 @pytest.mark.parametrize("first", ["SIGHUP", "SIGTERM", "SIGINT"])

@@ -24,6 +24,8 @@ from covey.tools.output import (
 )
 from tests.marks import not_on_windows
 
+pytestmark = pytest.mark.lowest_versions
+
 
 @given(st.binary(max_size=64))
 def test_any_payload_is_one_printable_line(data: bytes) -> None:

@@ -11,6 +11,8 @@ import pytest
 from covey.tools.signals import run_daemon, run_interruptible
 from tests.marks import not_on_windows
 
+pytestmark = pytest.mark.newest_python
+
 
 def test_a_coroutine_that_ends_gives_its_status() -> None:
     async def main() -> int:

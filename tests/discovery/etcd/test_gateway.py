@@ -12,6 +12,8 @@ from covey.discovery.etcd.gateway import Gateway
 from covey.discovery.etcd.wire import AUTHENTICATE, KEEPALIVE, decode_ttl
 from covey.errors import UsageError
 
+pytestmark = pytest.mark.lowest_versions
+
 
 @pytest.mark.parametrize(
     ("written", "url"),

@@ -11,7 +11,7 @@ import pytest
 from covey.security.secret import Secret
 from tests.conftest import LanFactory
 
-pytestmark = pytest.mark.lan
+pytestmark = [pytest.mark.lan, pytest.mark.newest_python]
 
 EXAMPLE = """
 import asyncio, covey

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.lan
+pytestmark = [pytest.mark.lan, pytest.mark.newest_python]
 
 README = (Path(__file__).parents[3] / "README.md").read_text(encoding="utf-8")
 

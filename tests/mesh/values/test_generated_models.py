@@ -11,6 +11,7 @@ from tests.marks import further_seeds_repeat
 pytestmark = [
     pytest.mark.needs("pydantic"),
     pytest.mark.filterwarnings("ignore:Pydantic serializer warnings"),
+    pytest.mark.older_pydantic,
 ]
 every_range = pytest.mark.parametrize(
     "seeds", further_seeds_repeat(range(start, start + 100) for start in range(0, 400, 100)), ids=str

@@ -20,7 +20,7 @@ from covey.mesh.values.codec import decode_value, encode_value
 
 from .test_models import round_trip
 
-pytestmark = pytest.mark.needs("pydantic")
+pytestmark = [pytest.mark.needs("pydantic"), pytest.mark.older_pydantic]
 NOW = datetime.datetime(2026, 1, 2, tzinfo=datetime.UTC)
 
 

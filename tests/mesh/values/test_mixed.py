@@ -18,7 +18,7 @@ from covey.mesh.values.codec import Encoding, decode_value, decoder, encode_valu
 
 from .test_models import containers, protobuf_message, round_trip
 
-pytestmark = pytest.mark.needs("pydantic", "google.protobuf")
+pytestmark = [pytest.mark.needs("pydantic", "google.protobuf"), pytest.mark.older_pydantic]
 
 Point = msgspec.defstruct("Point", [("x", int)], frozen=True)
 LEAVES = [

@@ -17,7 +17,7 @@ from covey.mesh.values.json_values import exact_payload
 from .test_masks import NOW, in_json, model, sent
 from .test_models import containers, round_trip
 
-pytestmark = pytest.mark.needs("pydantic")
+pytestmark = [pytest.mark.needs("pydantic"), pytest.mark.older_pydantic]
 
 
 def through_json(value, kind):

@@ -22,7 +22,7 @@ from covey.mesh.values.codec import Encoding, decode_value, decoder, encode_valu
 from covey.mesh.values.parts import may_hold_dataclass
 from tests.lan.host import environment
 
-pytestmark = pytest.mark.needs("pydantic", "google.protobuf")
+pytestmark = [pytest.mark.needs("pydantic", "google.protobuf"), pytest.mark.older_pydantic]
 
 
 def round_trip(value, kind):

@@ -10,7 +10,7 @@ from covey.mesh.values.codec import decode_value, encode_value
 
 from .test_models import containers, round_trip
 
-pytestmark = pytest.mark.needs("pydantic")
+pytestmark = [pytest.mark.needs("pydantic"), pytest.mark.older_pydantic]
 
 
 @pytest.mark.parametrize("slots", [False, True])

@@ -15,7 +15,7 @@ from covey.mesh.values.codec import check_type
 from .test_masks import NOW, model
 from .test_models import round_trip
 
-pytestmark = pytest.mark.needs("pydantic")
+pytestmark = [pytest.mark.needs("pydantic"), pytest.mark.older_pydantic]
 
 
 @pytest.fixture

@@ -11,6 +11,8 @@ from covey.transports.transport import StreamOptions
 from tests.lan.host import environment
 from tests.transports.multicast.test_links import Owner
 
+pytestmark = pytest.mark.lowest_versions
+
 LOAD = """
 import os, signal, sys
 from covey.transports.multicast.acceleration import accelerate, load_numpy
