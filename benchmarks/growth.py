@@ -7,6 +7,8 @@ one after the other in a few worker processes, and each worker is killed during 
 The first figure is each role's resident memory after the 20 jobs of one minute. The jobs then follow each other as fast
 as they can, so the tables that expire hold far more than they would at 20 jobs a minute. The exit status is 1 if a role
 has doubled its memory.
+
+The default run takes about 45 minutes of CPU time. `--combine --work-every 9` takes a quarter of that.
 """
 
 from __future__ import annotations
@@ -33,7 +35,8 @@ from tests.lan import Host, Lan, LanUnavailable, isolate
 
 from .cluster.programs import Process, fork, spawn
 
-_ROLES = "seed", "member", "subscriber", "agent", "keeper", "broker"
+_SEPARATE = "seed", "member", "subscriber", "provider", "agent", "keeper", "broker"
+_COMBINED = "seed+agent+broker", "member", "subscriber+provider+keeper"
 _SUBSCRIPTIONS = 200
 _TOPICS = 5
 """The subscriber's topics on which jobs publish."""
@@ -45,10 +48,13 @@ _MQTT_PORT = 1883
 _PAGE = b"GET /changes HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
-async def _serve(role: str) -> None:
-    async with covey.Node(role) as node, AsyncExitStack() as stack:
-        if role == "subscriber":
+async def _serve(roles: str) -> None:
+    async with covey.Node(roles) as node, AsyncExitStack() as stack:
+        if "provider" in roles:
             await stack.enter_async_context(node.serve("echo", lambda call: call.value))
+        if "keeper" in roles:
+            await stack.enter_async_context(node.keeper("jobs/**", Path.home() / "jobs.db"))
+        if "subscriber" in roles:
             for number in range(_SUBSCRIPTIONS):
                 subscription = node.subscribe(f"jobs/{number}", latest=number % 2 == 0)
                 await stack.enter_async_context(subscription.on_message(lambda _message: None))
@@ -65,28 +71,28 @@ async def _work(node: covey.Node, number: int) -> None:
     await node.flush()
 
 
-async def _live(numbers: range, work_every: int, at_last: Callable[[], object]) -> None:
+async def _live(numbers: range, arguments: argparse.Namespace, at_last: Callable[[], object]) -> None:
     """Run jobs, and call a function before the last one leaves."""
     seed = os.environ["COVEY_SEED"]  # As a plain client of the seed, a job opens no hub of its own.
     for number in numbers:
         async with covey.Node(f"job-{number}", discover="beacon", seeds=(), gossip_connect=seed) as node:
-            await node.wait_for_peers(len(_ROLES), timeout=30)
-            if number % work_every == 0:
+            await node.wait_for_peers(len(arguments.processes), timeout=30)
+            if number % arguments.work_every == 0:
                 await _work(node, number)
             if number == numbers[-1]:
                 at_last()
 
 
-def _run_worker(host: Host, first: int, work_every: int) -> None:
+def _run_worker(host: Host, first: int, arguments: argparse.Namespace) -> None:
     with host.inside():
-        asyncio.run(_live(range(first, first + _JOBS_PER_WORKER), work_every, _die))
+        asyncio.run(_live(range(first, first + _JOBS_PER_WORKER), arguments, _die))
 
 
 def _die() -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def _run_jobs(hosts: Sequence[Host], numbers: range, work_every: int) -> None:
+def _run_jobs(hosts: Sequence[Host], numbers: range, arguments: argparse.Namespace) -> None:
     """Run jobs with one worker on each host at a time."""
     firsts = deque(numbers[::_JOBS_PER_WORKER])
     idle = [*hosts]
@@ -95,7 +101,7 @@ def _run_jobs(hosts: Sequence[Host], numbers: range, work_every: int) -> None:
         while firsts or workers:
             while firsts and idle:
                 host = idle.pop()
-                worker = fork(partial(_run_worker, host, firsts.popleft(), work_every))
+                worker = fork(partial(_run_worker, host, firsts.popleft(), arguments))
                 workers[worker.output] = worker, host
             for output in select.select(workers, [], [])[0]:
                 printed = os.read(output, 1 << 16)
@@ -134,18 +140,16 @@ def _mqtt_session() -> bytes:
     return connect + packet(0x82, b"\0\x01" + field(b"jobs/#") + b"\0")
 
 
-def _command(role: str, folder: str) -> list[str]:
-    commands = {
-        "seed": ["agent", "--gossip-bind", "tcp://*:5670"],
-        "agent": ["agent", "--http", str(_HTTP_PORT), "--dns", "8653"],
-        "keeper": ["keep", "jobs/**", "--store", f"{folder}/jobs.db"],
-        "broker": ["mqtt", "--store", f"{folder}/broker.db"],
+def _command(roles: str, folder: str) -> list[str]:
+    """Return the command line of a process. The roles of an agent are its options, and `_serve` plays the others."""
+    options = {
+        "seed": ["--gossip-bind", "tcp://*:5670"],
+        "agent": ["--http", str(_HTTP_PORT), "--dns", "8653"],
+        "broker": ["--mqtt"],
     }
-    if role in commands:
-        program = [sys.executable, "-m", "covey", *commands[role]]
-    else:
-        program = [sys.executable, "-m", "benchmarks.growth", "--role", role]
-    return ["sh", "-c", f'exec "$@" > {folder}/{role}.log 2>&1', "sh", *program]
+    words = [word for role in roles.split("+") for word in options.get(role, ())]
+    program = ["covey", "agent", *words] if words else ["benchmarks.growth", "--roles", roles]
+    return ["sh", "-c", f'exec "$@" > {folder}/{roles}.log 2>&1', "sh", sys.executable, "-m", *program]
 
 
 def _megabytes(process: Process) -> float:
@@ -159,7 +163,8 @@ def _print_row(label: str, figures: Sequence[str]) -> None:
 
 def _measure(lan: Lan, folder: str, arguments: argparse.Namespace) -> float:
     """Print the table, and return the largest factor of growth."""
-    hosts = dict(zip(_ROLES, lan.hosts, strict=False))
+    names = arguments.processes
+    hosts = {role: host for name, host in zip(names, lan.hosts, strict=False) for role in name.split("+")}
     variables = {
         "COVEY_SECRET_FILE": f"{folder}/secret",
         "COVEY_STATE_DIR": folder,
@@ -168,26 +173,26 @@ def _measure(lan: Lan, folder: str, arguments: argparse.Namespace) -> float:
     }
     covey.Secret.generate().save(variables["COVEY_SECRET_FILE"])
     os.environ.update(variables)
-    roles = [spawn(host, _command(role, folder), **variables) for role, host in hosts.items()]
+    roles = [spawn(host, _command(name, folder)) for name, host in zip(names, lan.hosts, strict=False)]
     clients = [
         fork(partial(_read_for_ever, hosts["agent"], _HTTP_PORT, _PAGE)),
         fork(partial(_read_for_ever, hosts["broker"], _MQTT_PORT, _mqtt_session())),
     ]
     try:
-        _print_row("MB after so many jobs", _ROLES)
-        print("| --- |" + " ---: |" * len(_ROLES))
+        _print_row("MB after so many jobs", names)
+        print("| --- |" + " ---: |" * len(names))
         time.sleep(arguments.settle)
         rows = []
         started = 0
         with lan.hosts[-1].inside():  # The workers then inherit all modules that a job imports.
-            asyncio.run(_live(range(1), 1, lambda: None))
+            asyncio.run(_live(range(1), arguments, lambda: None))
         for total in [_FIRST_JOBS, *(arguments.jobs * step // _STEPS for step in range(1, _STEPS + 1))]:
-            _run_jobs(lan.hosts[len(_ROLES) :], range(started, total), arguments.work_every)
+            _run_jobs(lan.hosts[len(names) :], range(started, total), arguments)
             started = total
             rows.append([*map(_megabytes, roles)])
             _print_row(f"{total:,}", [f"{size:.0f}" for size in rows[-1]])
         if not all(map(_megabytes, [*roles, *clients])):
-            logs = (Path(folder, f"{role}.log").read_text()[-1000:] for role in _ROLES)
+            logs = (Path(folder, f"{name}.log").read_text()[-1000:] for name in names)
             sys.exit("a process has ended:\n" + "\n".join(logs))
     finally:
         _stop([*roles, *clients])
@@ -213,8 +218,10 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     )
     add("--workers", type=int, default=2, help="the jobs that run at once (default: %(default)s)")
     add("--settle", type=float, default=60, help="seconds before the first job (default: %(default)s)")
-    add("--role", choices=_ROLES, help=argparse.SUPPRESS)
+    add("--combine", action="store_true", help="let three processes play all roles")
+    add("--roles", help=argparse.SUPPRESS)
     arguments = parser.parse_args(argv)
+    arguments.processes = _COMBINED if arguments.combine else _SEPARATE
     if arguments.jobs < _STEPS * _FIRST_JOBS or arguments.jobs % (_STEPS * _JOBS_PER_WORKER):
         parser.error(
             f"--jobs must be a multiple of {_STEPS * _JOBS_PER_WORKER}, and at least {_STEPS * _FIRST_JOBS}"
@@ -227,15 +234,18 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the benchmark, print the table, and return the exit status."""
     arguments = _parse(argv)
-    if arguments.role:
-        asyncio.run(_serve(arguments.role))
+    if arguments.roles:
+        asyncio.run(_serve(arguments.roles))
         return 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         isolate()
         for name in [name for name in os.environ if name.startswith("COVEY_") and "TEST" not in name]:
             del os.environ[name]
-        with tempfile.TemporaryDirectory() as folder, Lan(len(_ROLES) + arguments.workers) as lan:
+        with (
+            tempfile.TemporaryDirectory() as folder,
+            Lan(len(arguments.processes) + arguments.workers) as lan,
+        ):
             return int(_measure(lan, folder, arguments) >= 2)
     except LanUnavailable as error:
         sys.exit(str(error))
