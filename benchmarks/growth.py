@@ -2,7 +2,7 @@
 
 Each role is a separate process on a host of a test network, which no packet can leave. The mesh has a secret and a
 seed. A job announces last words, publishes, calls a service, and leaves. Every third also retains a value. The jobs run
-one after the other in a few worker processes, and each worker is killed during its fifth job.
+one after the other in a few worker processes, and each worker is killed during its last job.
 
 The first figure is each role's resident memory after the 20 jobs of one minute. The jobs then follow each other as fast
 as they can, so the tables that expire hold far more than they would at 20 jobs a minute. The exit status is 1 if a role
@@ -40,7 +40,6 @@ _COMBINED = "seed+agent+broker", "member", "subscriber+provider+keeper"
 _SUBSCRIPTIONS = 200
 _TOPICS = 5
 """The subscriber's topics on which jobs publish."""
-_JOBS_PER_WORKER = 5
 _FIRST_JOBS = 20
 _STEPS = 8
 _HTTP_PORT = 8080
@@ -83,9 +82,9 @@ async def _live(numbers: range, arguments: argparse.Namespace, at_last: Callable
                 at_last()
 
 
-def _run_worker(host: Host, first: int, arguments: argparse.Namespace) -> None:
+def _run_worker(host: Host, numbers: range, arguments: argparse.Namespace) -> None:
     with host.inside():
-        asyncio.run(_live(range(first, first + _JOBS_PER_WORKER), arguments, _die))
+        asyncio.run(_live(numbers, arguments, _die))
 
 
 def _die() -> None:
@@ -94,14 +93,15 @@ def _die() -> None:
 
 def _run_jobs(hosts: Sequence[Host], numbers: range, arguments: argparse.Namespace) -> None:
     """Run jobs with one worker on each host at a time."""
-    firsts = deque(numbers[::_JOBS_PER_WORKER])
+    size = arguments.kill_every
+    shares = deque(numbers[start : start + size] for start in range(0, len(numbers), size))
     idle = [*hosts]
     workers: dict[int, tuple[Process, Host]] = {}
     try:
-        while firsts or workers:
-            while firsts and idle:
+        while shares or workers:
+            while shares and idle:
                 host = idle.pop()
-                worker = fork(partial(_run_worker, host, firsts.popleft(), arguments))
+                worker = fork(partial(_run_worker, host, shares.popleft(), arguments))
                 workers[worker.output] = worker, host
             for output in select.select(workers, [], [])[0]:
                 printed = os.read(output, 1 << 16)
@@ -216,18 +216,17 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         metavar="N",
         help="let only each Nth job work; the others only meet",
     )
+    add("--kill-every", type=int, default=5, metavar="N", help="kill each Nth job (default: %(default)s)")
     add("--workers", type=int, default=2, help="the jobs that run at once (default: %(default)s)")
     add("--settle", type=float, default=60, help="seconds before the first job (default: %(default)s)")
     add("--combine", action="store_true", help="let three processes play all roles")
     add("--roles", help=argparse.SUPPRESS)
     arguments = parser.parse_args(argv)
     arguments.processes = _COMBINED if arguments.combine else _SEPARATE
-    if arguments.jobs < _STEPS * _FIRST_JOBS or arguments.jobs % (_STEPS * _JOBS_PER_WORKER):
-        parser.error(
-            f"--jobs must be a multiple of {_STEPS * _JOBS_PER_WORKER}, and at least {_STEPS * _FIRST_JOBS}"
-        )
-    if not 1 <= arguments.workers <= 100 or arguments.work_every < 1 or arguments.settle < 0:
-        parser.error("--workers must be between 1 and 100, --work-every positive, and --settle not negative")
+    if arguments.jobs < _STEPS * _FIRST_JOBS or arguments.settle < 0:
+        parser.error(f"--jobs must be at least {_STEPS * _FIRST_JOBS}, and --settle must not be negative")
+    if min(arguments.workers, arguments.work_every, arguments.kill_every) < 1:
+        parser.error("--workers, --work-every and --kill-every must be positive")
     return arguments
 
 
