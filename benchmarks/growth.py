@@ -70,12 +70,19 @@ async def _work(node: covey.Node, number: int) -> None:
     await node.flush()
 
 
+async def _meet(node: covey.Node, count: int) -> None:
+    """Wait until a job has met all processes that are measured."""
+    async with asyncio.timeout(30), node.events() as events:
+        while sum(not peer.name.startswith("job-") for peer in node.peers()) < count:
+            await anext(events)
+
+
 async def _live(numbers: range, arguments: argparse.Namespace, at_last: Callable[[], object]) -> None:
     """Run jobs, and call a function before the last one leaves."""
     seed = os.environ["COVEY_SEED"]  # As a plain client of the seed, a job opens no hub of its own.
     for number in numbers:
         async with covey.Node(f"job-{number}", discover="beacon", seeds=(), gossip_connect=seed) as node:
-            await node.wait_for_peers(len(arguments.processes), timeout=30)
+            await _meet(node, len(arguments.processes))
             if number % arguments.work_every == 0:
                 await _work(node, number)
             if number == numbers[-1]:
