@@ -164,3 +164,11 @@ def test_the_file_benchmark_runs_every_program():
     rows = table_of("share", *options)[2:]
     assert [row[3] for row in rows] == ["covey", "uftp", "covey-tcp"]
     assert all(float(row[7]) > 1 for row in rows)
+
+
+@pytest.mark.slow
+@pytest.mark.lan
+def test_the_benchmark_of_growth_measures_every_role() -> None:
+    heading, _, *rows = table_of("growth", "--jobs=160", "--settle=0", "--work-every=33", "--kill-every=20")
+    assert heading[1:] == ["seed", "member", "subscriber", "provider", "agent", "keeper", "broker"]
+    assert [row[0] for row in rows[-2:]] == ["160", "factor"]
