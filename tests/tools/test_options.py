@@ -79,6 +79,6 @@ def test_an_etcd_is_named_with_its_user_from_the_environment(monkeypatch: pytest
     monkeypatch.setenv("COVEY_ETCD_PASSWORD", "word")
     store = options_of("--etcd", "10.0.0.1", "--etcd", "https://10.0.0.2:1").etcd
     assert store is not None
-    assert store.endpoints == ("http://10.0.0.1:2379", "https://10.0.0.2:1")
+    assert store.endpoints == ("https://10.0.0.1:2379", "https://10.0.0.2:1")
     assert (store.user, store.password) == ("node", "word")
     assert "word" not in repr(store)
