@@ -15,6 +15,7 @@ from covey.errors import SocketClosed, UsageError
 
 FACTS: dict[type[covey.errors.CoveyError], tuple[object, ...]] = {
     covey.errors.EndpointError: ("tcp://x", "no port"),
+    covey.errors.IncompleteResult: ("house/", "the keeper has not answered", ["a message"]),
     covey.errors.InterfaceError: ("eth0", "is down"),
     covey.errors.KeyFileError: ("lab.secret", "is missing"),
     covey.errors.MechanismMismatch: ("CURVE", "NOISE"),

@@ -104,6 +104,11 @@ def tour_peers(a, b):
         a.forever(timeout=0.01)
 
 
+def soon_joined(node, events):
+    node.join("h", **T)
+    return events.next(**T).group
+
+
 def tour_groups(a, b):
     with b.events() as events:
         assert isinstance(next(iter(events)), covey.Entered)
@@ -115,6 +120,8 @@ def tour_groups(a, b):
         assert (events.next(**T).data, events.missed) == (b"you", 0)
         b.leave("g", **T)
         events.aclose(**T)
+    with b.events() as later:  # The first reader's stream has a class of its own.
+        assert (next(iter(later)).peer.name, soon_joined(a, later)) == ("a", "h")
     reopen(b.events)
     with a.sealed_group("s") as group:
         with pytest.raises(TimeoutError):

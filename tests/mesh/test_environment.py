@@ -152,7 +152,7 @@ DISCOVERY = {
                 "seeds": ("tcp://127.0.0.2:5670", "tcp://127.0.0.3:700"),
                 "gossip_bind": "tcp://127.0.0.1:7002",
                 "gossip_connect": ("tcp://127.0.0.4:5670",),
-                "etcd": (("http://127.0.0.5:2379",), "node", "word"),
+                "etcd": (("https://127.0.0.5:2379",), "node", "word"),
                 "interfaces": ("a", "b"),
                 "media": ("mdns",),
                 "relay": False,

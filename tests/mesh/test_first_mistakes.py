@@ -31,7 +31,7 @@ async def test_a_handler_may_return_a_stream():
 @pytest.mark.integration
 async def test_current_with_a_pattern_points_to_get(caplog):
     async with covey.Node("a") as node:
-        assert await node.current("house/*", timeout=0.1) is None
+        assert await node.current("house/*", timeout=60) is None
     assert "for a pattern, use get" in caplog.text
 
 

@@ -38,7 +38,7 @@ async def expect(program, lines):
 async def test_an_agent_reports_an_offer_and_the_death_of_its_node(lan, tmp_path):
     page = (DOCS / "agent.md").read_text(encoding="utf-8")
     hosts = {host.name: host for host in lan(["kitchen", "cellar"]).hosts}
-    watch, offer, find = _COMMAND.findall(page)
+    watch, offer, find, *_ = _COMMAND.findall(page)
     log = _LOG_LINE.findall(page)
 
     server = await hosts["cellar"].start(

@@ -9,6 +9,7 @@ import pytest
 
 from covey.discovery.beacon.pace import BeaconSettings, Pace
 from covey.discovery.gossip.source import GossipSource
+from covey.errors import IncompleteResult
 from covey.mesh.members.interface import Members
 from covey.mesh.topics.publishing.closing import Barrier
 from covey.mesh.topics.subscribing.manager import SubscriptionManager
@@ -160,7 +161,9 @@ async def test_a_publisher_of_kept_values_does_not_prolong_get(world, has_new_to
     await asyncio.sleep(5)
     world.drop(lambda packet, _: packet.sender is stuck.host and packet.protocol is TCP)
     began = world.now
-    assert await reader.run(reader.node.get("state/"))
+    with pytest.raises(IncompleteResult, match="'b' has not answered") as raised:
+        await reader.run(reader.node.get("state/"))
+    assert raised.value.partial
     assert world.now - began < 7
 
 

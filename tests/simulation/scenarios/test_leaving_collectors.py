@@ -19,13 +19,15 @@ LINES = 4000
 VIEWERS = [{"latest": True}, {"max_age": 60}]
 
 
-@pytest.fixture(params=["states its position", "earlier release", "request is lost"])
+@pytest.fixture(params=["states its position", "states no position", "request is lost"])
 def close_request(request, monkeypatch):
     """Vary what the publisher hears of a subscription that closes."""
-    if request.param == "earlier release":
+    if request.param == "states no position":
         monkeypatch.setattr(native, "Close", lambda subscription, _position: Close(subscription))
     elif request.param == "request is lost":
         monkeypatch.setattr(native, "Close", lambda _subscription, _position: Close(1 << 40))
+        # A request is lost only together with its connection.
+        monkeypatch.setattr("covey.mesh.topics.subscribing.manager._REVIEW_DELAY", 0)
     return request.param
 
 
@@ -237,8 +239,8 @@ async def test_pub_fails_if_its_only_subscriber_leaves_before_the_last_line(worl
     uploader.host.interface.bandwidth = 1_000_000
 
     async def lines():
-        for _ in range(LINES):
-            yield b"x" * 1000
+        for _ in range(LINES // 250):  # One read of the input has so many.
+            yield [b"x" * 1000] * 250
 
     node = uploader.call(covey.Node, "uploader", discover="beacon")
     receipt, _ = await uploader.run(pub.publish(node, TOPIC, lines(), 2))

@@ -105,13 +105,13 @@ def test_doubtful_results_come_with_advice(facts, verdict, words) -> None:
     assert words in finding.text + finding.remedy
 
 
-async def test_an_older_doctor_is_asked_to_upgrade() -> None:
+async def test_a_test_that_the_other_doctor_breaks_off_has_a_remedy() -> None:
     async def refuse(_request):
         raise ProtocolError("doctor: unknown question")
 
     facts = await examine_multicast(refuse, interface_addresses("lo")[0], "127.0.0.1")
     (finding,) = diagnose_multicast(facts, "kitchen")
-    assert "same version" in finding.remedy
+    assert "still runs on kitchen" in finding.remedy
 
 
 @pytest.mark.parametrize(

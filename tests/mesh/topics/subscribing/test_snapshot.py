@@ -54,6 +54,7 @@ async def test_a_timeout_holds_while_a_keeper_sends(
         return history(store, 1, None)
 
     monkeypatch.setattr(MessageStore, "history", endless)
+    monkeypatch.setattr("covey.mesh.topics.storage.keeper.is_full", lambda _page: True)
     async with keeping.keeper("", tmp_path / "a.db"):
         for timeout in (0.5, 2, 8, 30):  # On a busy machine, a short one ends before the keeper has begun.
             with pytest.raises(IncompleteResult) as raised:
