@@ -30,7 +30,6 @@ from .events import (
     Withdrew,
 )
 from .headers import size_of
-from .peer import Peer
 
 T = TypeVar("T")
 EVENTS_LIMIT = 10_000
@@ -135,7 +134,8 @@ class EventStream:
         self._queue: DropQueue[Event] = DropQueue(EVENTS_LIMIT, max_bytes)
         self._reported = 0
         """The number of dropped events already reported to the reader."""
-        self._last_peer: Peer | None = None
+        self._last_snapshot = 0
+        """The `id` of the peer in the last change. A reference would outlast that peer."""
 
     @property
     def missed(self) -> int:
@@ -158,9 +158,9 @@ class EventStream:
         if not isinstance(event, _CHANGES):
             return 0
         peer = event.peer
-        if peer is self._last_peer:
+        if id(peer) == self._last_snapshot:
             return _NAME_SIZE
-        self._last_peer = peer
+        self._last_snapshot = id(peer)
         return _PEER_SIZE + size_of(peer.headers) + _NAME_SIZE * (len(peer.groups) + len(peer.services))
 
     def end(self) -> None:
