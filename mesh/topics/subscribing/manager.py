@@ -104,6 +104,7 @@ class SubscriptionManager(Registry):
         self._unreviewed: set[UUID] = set()
         """The peers whose connection may not be needed."""
         self._review_timer = EarliestTimer(self._review)
+        self._unused_timer = EarliestTimer(self._disconnect_if_unused)
         self._changed_at = -inf
         self._departed: BoundedTable[UUID, Progress] = BoundedTable(_MAX_DEPARTED)
         """The progress at peers that are gone, in case they come back."""
@@ -145,19 +146,24 @@ class SubscriptionManager(Registry):
         self._unregister(subscription)
         self.direct.remove_subscription(subscription)
         self.interests.remove(subscription, self._waiting)
-        if self.by_id:
-            for connection in self._connections.values():
-                connection.unsubscribe(subscription)
-            self._unreviewed.update(self._connections)
-            self.schedule_review()
-        else:
-            for uuid, connection in self._connections.items():
-                self._retire(connection, at_once=True)
-                self._departed[uuid] = connection.progress
-            self._connections.clear()
-            self._unreviewed.clear()
+        for connection in self._connections.values():
+            connection.unsubscribe(subscription)
+        self._unreviewed.update(self._connections)
+        self.schedule_review()
+        if not self.by_id:
+            # The connections stay for a while, or each repeated read would need a handshake with every publisher.
+            self._unused_timer.move(asyncio.get_running_loop().time() + _REVIEW_DELAY)
         for progress in (*self._departed.values(), *self._waiting.values()):
             progress.remove(subscription)
+
+    def _disconnect_if_unused(self) -> None:
+        if self.by_id:
+            return
+        for uuid, connection in self._connections.items():
+            self._retire(connection, at_once=True)
+            self._departed[uuid] = connection.progress
+        self._connections.clear()
+        self._unreviewed.clear()
 
     async def wait_complete(self, subscription: Inbox[Any]) -> None:
         """Wait until a subscription has the kept and stored messages of all peers, or this is closed."""
@@ -614,7 +620,7 @@ class SubscriptionManager(Registry):
     def schedule_review(self) -> None:
         """Review the connections soon, because the size of the mesh or the subscriptions have changed."""
         if not self.by_id:
-            return  # Without subscriptions, there are no connections.
+            return  # Without subscriptions, the connections end anyway.
         if (
             self._waiting
             or self.host.is_mesh_large()
@@ -705,6 +711,7 @@ class SubscriptionManager(Registry):
         self.interests.close()
         self.retained.close()
         self._review_timer.cancel()
+        self._unused_timer.cancel()
         self.changed.wake_all()
         for subscription in self.subscriptions:
             subscription.end()
