@@ -19,10 +19,6 @@ def main() -> int:
     from covey.tools.main import run
 
     raise_file_limit()
-    if is_short:  # This needs an import, so it cannot be done before the threshold is set.
-        from covey.mesh.preload import expect_short_life
-
-        expect_short_life()
     status = run(sys.argv[1:])
     if is_short and _is_finished():
         # The node has left and the streams are flushed. Unloading 500 modules would only delay the shell.

@@ -266,10 +266,10 @@ def test_only_the_command_itself_makes_a_process_short_lived(words, is_short, mo
     from covey.__main__ import main
 
     marks = []
-    for name in ("gc.set_threshold", "gc.freeze", "os._exit", "covey.tools.main.run"):
+    for name in ("gc.freeze", "os._exit", "covey.tools.main.run"):
         monkeypatch.setattr(name, lambda *_: 0)
     monkeypatch.setattr("covey.system.limits.raise_file_limit", lambda: None)
-    monkeypatch.setattr("covey.mesh.preload.expect_short_life", lambda: marks.append(1))
+    monkeypatch.setattr("gc.set_threshold", marks.append)
     monkeypatch.setattr("sys.argv", ["covey", *words.split()])
     main()
-    assert bool(marks) == is_short
+    assert marks == [200_000 if is_short else 50_000]
