@@ -32,6 +32,11 @@ class BurstPredictor:
         self._predicted = 0
 
     @property
+    def length(self) -> int:
+        """The calls of this burst so far."""
+        return self._length
+
+    @property
     def remaining(self) -> int:
         """The calls that are still expected in this burst; 0 or less if there is no prediction, or it was too low."""
         return self._predicted - self._length
