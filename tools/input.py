@@ -15,6 +15,7 @@ from covey.system.terminal import unbuffered
 
 _CHUNK_SIZE = 1 << 18
 _READ_AHEAD_CHUNKS = 16
+_MAX_BATCH_LINES = 1000
 _MAX_LINE_BYTES = 256 << 20
 """Nodes do not accept longer messages."""
 _UTF_16_BOMS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
@@ -25,17 +26,21 @@ _Batch = list[bytes] | Exception | None
 
 async def messages_from(data: str, stream: TextIO) -> AsyncIterator[bytes]:
     """Yield a command line argument as one message or, if it is `-`, each line of the stream."""
-    if data != "-":
-        yield data.encode("utf-8", "surrogateescape")
-        return
-    async for line in lines_from(stream):
-        yield line
+    async for messages in batches_from(data, stream):
+        for message in messages:
+            yield message
 
 
-async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
-    """Yield each line without its line ending (LF or CR LF), including an unterminated last line.
+def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
+    """Yield each line of the stream, as `batches_from` reads them."""
+    return messages_from("-", stream)
 
-    A leading byte order mark of UTF-8 is removed. All other bytes pass unchanged.
+
+async def batches_from(data: str, stream: TextIO) -> AsyncIterator[list[bytes]]:
+    """Like `messages_from`, but yield together up to 1000 lines that have already arrived.
+
+    A line ends with LF, CR LF or the input, and is yielded without that end. A leading byte order mark of UTF-8 is
+    removed. All other bytes pass unchanged.
 
     Nothing else may read from the stream. A thread reads it, because an event loop cannot watch files and /dev/null.
 
@@ -43,6 +48,9 @@ async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
         InvalidValue: the input begins with the byte order mark of UTF-16, or cannot be read to its end.
         MessageTooLarge: a line is longer than 256 MiB.
     """
+    if data != "-":
+        yield [data.encode("utf-8", "surrogateescape")]
+        return
     batches: asyncio.Queue[_Batch] = asyncio.Queue(_READ_AHEAD_CHUNKS)
     loop = asyncio.get_running_loop()
     source = unbuffered(stream)
@@ -55,10 +63,10 @@ async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
     while lines is not None:
         if isinstance(lines, Exception):
             raise InvalidValue(f"the input cannot be read: {lines}") from lines
-        for line in lines:
-            if len(line) > _MAX_LINE_BYTES:
-                raise MessageTooLarge(len(line), _MAX_LINE_BYTES, "a line")
-            yield line
+        if len(lines[0]) > _MAX_LINE_BYTES:  # Only the first line can span several reads.
+            raise MessageTooLarge(len(lines[0]), _MAX_LINE_BYTES, "a line")
+        for start in range(0, len(lines), _MAX_BATCH_LINES):
+            yield lines[start : start + _MAX_BATCH_LINES]
         lines = await batches.get()
 
 

@@ -17,6 +17,7 @@ from .output import data_fields, data_text
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
+_as_json = json.JSONEncoder(ensure_ascii=False).encode
 _SHOWN_ELEMENTS = 32
 """Larger arrays are printed as their type and shape."""
 
@@ -63,9 +64,10 @@ def _timestamp(sent: float) -> str:
 
 def value_text(message: TopicMessage) -> str:
     """Return a message's value as one readable line."""
-    value, is_value = _json_value(message)
-    if message.encoding == Encoding.MSGPACK and is_value:
-        return printable(json.dumps(value, ensure_ascii=False))
+    if message.encoding == Encoding.MSGPACK:
+        value, is_value = _json_value(message)
+        if is_value:
+            return printable(_as_json(value))
     return data_text(message.data)
 
 

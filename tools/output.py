@@ -14,8 +14,9 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from types import TracebackType
 from typing import Any, Self, TextIO
 
@@ -129,20 +130,23 @@ def write_json(value: Mapping[str, object]) -> None:
 
 def json_line(value: Mapping[str, object]) -> str:
     """Encode an object as one JSON line, escaping control characters, and non-ASCII unless stdout is UTF-8."""
-    import json  # Most commands print text, and start faster without it.
-
-    is_utf8 = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
     try:
-        line = json.dumps(value, ensure_ascii=not is_utf8, allow_nan=False)
+        line = _json_encoder(sys.stdout.encoding or "")(value)
     except ValueError:  # JSON has no NaN or infinity, so encode them as null
         import msgspec
 
         return json_line(msgspec.json.decode(msgspec.json.encode(value)))
     if line.isprintable():
         return line
-    return "".join(
-        character if character.isprintable() else json.dumps(character)[1:-1] for character in line
-    )
+    escape = _json_encoder("ascii")
+    return "".join(character if character.isprintable() else escape(character)[1:-1] for character in line)
+
+
+@cache
+def _json_encoder(encoding: str) -> Callable[[object], str]:
+    import json  # Most commands print text, and start faster without it.
+
+    return json.JSONEncoder(ensure_ascii=encoding.lower().replace("-", "") != "utf8", allow_nan=False).encode
 
 
 class LineWriter:

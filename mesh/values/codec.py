@@ -151,13 +151,16 @@ def find_codec(kind: type) -> _Codec:
 
 def text_encoding(text: bytes) -> EncodingName:
     """Detect the encoding of user input or `ANY` data: JSON if it is valid, else text if it is UTF-8, else bytes."""
-    for encoding in (Encoding.JSON, Encoding.TEXT):
-        try:
-            decode_value(encoding, text)
-        except InvalidValue:
-            continue
-        return "json" if encoding is Encoding.JSON else "text"
-    return "bytes"
+    try:
+        msgspec.json.decode(text)
+        return "json"
+    except DECODING_ERRORS:
+        pass
+    try:
+        text.decode()
+        return "text"
+    except UnicodeDecodeError:
+        return "bytes"
 
 
 def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:

@@ -142,6 +142,9 @@ class FakeNode:
     async def join(self, group: str) -> None:
         self.groups.append(group)
 
+    async def publish_many(self, topic: str, values: list[bytes], **options: object) -> int:
+        return [await self.publish(topic, value, **options) for value in values][-1]
+
     async def publish(self, topic: str, data: bytes, **options: object) -> int:
         self.published.append((topic, data))
         return self.subscribers

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
 
+_LINES_PER_WRITE = 1000
 _MAX_NOTICES = 10
 """Stored values beyond this number are only counted."""
 
@@ -97,11 +98,7 @@ def command(
             why_empty = failure_text(node, f"no node keeps {wanted} for a matching topic")
             incomplete = incomplete_text(node)
         messages = _merge(patterns, results, exact=exact, by_time=since is not None)
-        for message in messages:
-            if as_json:
-                write_line(json_line(message_fields(message)))
-            else:
-                write_line(message_line(message, with_time=timestamps))
+        _write_messages(messages, as_json=as_json, with_time=timestamps)
         if since is None and not as_json:
             _report_stored([message for message in messages if message.stored])
         if gaps and not why:
@@ -115,6 +112,17 @@ def command(
         return 0 if messages and not gaps else 1
 
     return run_interruptible(get)
+
+
+def _write_messages(messages: list[TopicMessage], *, as_json: bool, with_time: bool) -> None:
+    """Print a line for each message. Flushing each line would cost more than formatting it."""
+    for start in range(0, len(messages), _LINES_PER_WRITE):
+        batch = messages[start : start + _LINES_PER_WRITE]
+        if as_json:
+            lines = [json_line(message_fields(message)) for message in batch]
+        else:
+            lines = [message_line(message, with_time=with_time) for message in batch]
+        write_line("\n".join(lines))
 
 
 def _merge(

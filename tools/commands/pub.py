@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 import click
@@ -15,7 +16,7 @@ import msgspec
 from covey import timeouts
 from covey.errors import NotStored
 from covey.tools.advice import count_text, printable
-from covey.tools.input import messages_from
+from covey.tools.input import batches_from
 from covey.tools.nodes import (
     failure_text,
     incomplete_text,
@@ -61,12 +62,12 @@ class Receipt(msgspec.Struct):
     is_for_keepers: bool = False
     """Whether it is a single value with --retain, which subscribers that miss it get from the keepers."""
 
-    def note(self, receivers: int) -> None:
-        """Count one message."""
+    def note(self, receivers: int, count: int = 1) -> None:
+        """Count messages that have the same receivers."""
         self.fewest = min(self.fewest, receivers) if self.messages else receivers
         self.most = max(self.most, receivers)
-        self.messages += 1
-        self.deliveries += receivers
+        self.messages += count
+        self.deliveries += count * receivers
 
     @property
     def unreached_count(self) -> int:
@@ -128,7 +129,7 @@ def command(
 
     async def run() -> int:
         receipt, why = await publish(
-            node, topic, messages_from(data, sys.stdin), wait, keep=keep, retain=retain, is_stream=data == "-"
+            node, topic, batches_from(data, sys.stdin), wait, keep=keep, retain=retain, is_stream=data == "-"
         )
         report(receipt, why, as_json=as_json)
         return 0 if receipt.is_success else 1
@@ -139,7 +140,7 @@ def command(
 async def publish(
     node: Node,
     topic: str,
-    messages: AsyncIterator[bytes],
+    messages: AsyncIterator[list[bytes]],
     wait: float,
     *,
     keep: bool = False,
@@ -216,7 +217,7 @@ def storing_timeout(wait: float) -> float:
 
 
 async def retain_all(
-    node: Node, topic: str, messages: AsyncIterator[bytes], timeout: float, *, is_stream: bool
+    node: Node, topic: str, messages: AsyncIterator[list[bytes]], timeout: float, *, is_stream: bool
 ) -> Receipt:
     """Publish the messages, leave the last one with the keepers, and return the receipt without its losses."""
     from covey.mesh.internal import confirm_kept
@@ -230,7 +231,7 @@ async def retain_all(
             if receipt.messages:
                 receipt.keepers = await confirm_kept(node, topic, timeout)
         else:
-            message = await anext(messages)
+            (message,) = await anext(messages)
             receipt.keepers = await node.retain(
                 topic, message, encoding=text_encoding(message), timeout=timeout
             )
@@ -249,7 +250,7 @@ async def wait_for_late_subscriber(node: Node, topic: str, wait: float) -> None:
 
 
 async def publish_all(
-    node: Node, topic: str, messages: AsyncIterator[bytes], *, keep: bool = False, wait: bool = False
+    node: Node, topic: str, messages: AsyncIterator[list[bytes]], *, keep: bool = False, wait: bool = False
 ) -> Receipt:
     """Publish the messages in order, and return the receipt without its losses."""
     from covey.mesh.values.codec import text_encoding
@@ -257,13 +258,19 @@ async def publish_all(
     receipt = Receipt(topic)
     previous = 0
     shown_at = time.monotonic()
-    async for message in messages:
-        receivers = await node.publish(topic, message, keep=keep, wait=wait, encoding=text_encoding(message))
-        if receivers < previous:
-            # A subscriber whose connection broke can catch up only on the most recent messages.
-            await node.wait_for_listeners()
-        receipt.note(receivers)
-        previous = receivers
+    async for lines in messages:
+        for encoding, group in groupby(lines, text_encoding):
+            run = list(group)
+            if keep:
+                for line in run:
+                    receivers = await node.publish(topic, line, keep=True, wait=wait, encoding=encoding)
+            else:
+                receivers = await node.publish_many(topic, run, wait=wait, encoding=encoding)
+            if receivers < previous:
+                # A subscriber whose connection broke can catch up only on the most recent messages.
+                await node.wait_for_listeners()
+            receipt.note(receivers, len(run))
+            previous = receivers
         if time.monotonic() > shown_at + _PROGRESS_INTERVAL and not sys.stdin.isatty():
             shown_at = time.monotonic()
             write_progress(f"{receipt.messages} messages published")

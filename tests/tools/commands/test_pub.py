@@ -9,9 +9,8 @@ from covey.tools.commands.pub import Receipt, publish_all, wait_for_subscribers
 from tests.tools.fakes import FakeNode, peer
 
 
-async def several() -> AsyncIterator[bytes]:
-    yield b"one"
-    yield b"two"
+async def several() -> AsyncIterator[list[bytes]]:
+    yield [b"one", b"two"]
 
 
 async def test_waits_until_everybody_found_is_subscribed() -> None:
