@@ -19,7 +19,6 @@ import os.path as _path
 from typing import TYPE_CHECKING
 
 from covey.lazy_names import lazy_names
-from covey.system import process_start as _process_start  # noqa: F401 - it notes the time
 from covey.version import __version__ as __version__
 
 # Most subpackages are in the repository's root, and this folder links to them. The source distribution has no links,
@@ -27,6 +26,8 @@ from covey.version import __version__ as __version__
 _root = _path.dirname(_path.dirname(__path__[0]))
 if not _path.isdir(_path.join(__path__[0], "mesh")) and _path.isdir(_path.join(_root, "mesh")):
     __path__.append(_root)
+
+from covey.system import process_start as _process_start  # noqa: E402, F401 - it notes the time
 
 if TYPE_CHECKING:
     from covey import errors as errors, mesh as mesh, mesh_names as mesh_names

@@ -11,7 +11,18 @@ __all__ = ["ROOT", "SOURCE", "module_names", "modules", "statements", "subpackag
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "covey"
-_PARTS = ("discovery", "mesh", "messaging", "security", "tools", "transports")
+_PARTS = (
+    "blocking",
+    "discovery",
+    "mesh",
+    "messaging",
+    "mqtt",
+    "recording",
+    "security",
+    "system",
+    "tools",
+    "transports",
+)
 
 
 def subpackages() -> list[Path]:

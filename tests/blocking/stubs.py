@@ -1,4 +1,4 @@
-"""Writes `src/covey/blocking/__init__.pyi`: the type stubs of the classes that `api.py` builds at run time.
+"""Writes `blocking/__init__.pyi`: the type stubs of the classes that `api.py` builds at run time.
 
 ::
 
