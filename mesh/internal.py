@@ -15,8 +15,8 @@ from .topics.encoding import encode_message
 if TYPE_CHECKING:
     from .events import Offence
     from .node import Node
-    from .topics.confirmations import Holder
     from .topics.message import TopicMessage
+    from .topics.state.confirmations import Holder
 
 _log = get_logger(__name__)
 

@@ -18,9 +18,9 @@ from mcap.data_stream import RecordBuilder
 from mcap.opcode import Opcode
 from mcap.records import Channel, McapRecord, Schema
 
-from covey.mesh.topics.marks import is_last_words
 from covey.mesh.topics.message import all_properties, attributes_of
 from covey.mesh.topics.properties import DELETED
+from covey.mesh.topics.state.marks import is_last_words
 from covey.mesh.values.codec import Encoding, text_encoding
 
 from .formats import (

@@ -13,8 +13,8 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.mesh.topics.marks import is_state
 from covey.mesh.topics.pattern import FirstMatch
+from covey.mesh.topics.state.marks import is_state
 from covey.mesh.topics.subscription import inbox_of
 
 from .clock import steady_time

@@ -12,7 +12,7 @@ warning says that some may be missing. "Inside topics" in `docs/architecture.md`
 | `subscribing/` | a connection to each publisher that has something for this node |
 | `inbox.py`, `subscription.py` | the queue of a subscription, and the application's view of it |
 | `multicast/` | a second carrier for the batches of a cursor |
-| `storage/` | keepers |
+| `state/`, `storage/` | current values, and keepers. Plain messages need neither |
 
 ::
 
@@ -25,7 +25,7 @@ warning says that some may be missing. "Inside topics" in `docs/architecture.md`
                             <--  End                      as it leaves: everything was sent or counted
 
 Messages can also come from a keeper, or as the last words of a dead node. Those have no numbers, so each subscription's
-*ledger* (`ledger.py`) decides whether it already has such a message, or a newer one.
+*ledger* (`state/ledger.py`) decides whether it already has such a message, or a newer one.
 
 When to connect
 ---------------

@@ -16,8 +16,8 @@ from .log.frames import Will
 from .message import TopicMessage, message_of
 from .publishing.history import HistoryServer
 from .publishing.wills import Wills
+from .state.tombstones import Signatures
 from .subscribing.manager import SubscriptionManager
-from .tombstones import Signatures
 
 _TIMEOUT = 10.0
 """Seconds for which a keeper waits for its peers' answers. A stopped peer must not hold up others' last words."""

@@ -29,13 +29,13 @@ from ..values.codec import MSGPACK, check_type, decode_value, decoder, parse_val
 from ..values.deferred import DeferredType
 from ..values.models import alternatives, is_pydantic
 from .callback import CallbackRunner, check_callback
-from .dates import is_undated, sent_of
-from .ledger import Ledger
 from .losses import Losses
-from .marks import is_past_expiry, is_state
 from .message import Messages, T, TopicMessage
 from .message_queue import MESSAGES_LIMIT, MessageQueue
 from .pattern import TopicPattern
+from .state.dates import is_undated, sent_of
+from .state.ledger import Ledger
+from .state.marks import is_past_expiry, is_state
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
 _log = get_logger(__name__)

@@ -13,9 +13,9 @@ from covey.system.loops import check_loop
 from covey.unexpected import note
 
 from .inbox import Inbox
-from .marks import is_state
 from .message import Messages, TopicMessage
 from .message_queue import MESSAGES_LIMIT
+from .state.marks import is_state
 
 T = TypeVar("T")
 _SLOW_READ_GAP = 0.002

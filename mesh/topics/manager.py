@@ -21,21 +21,21 @@ from covey.security.mechanism import Security
 from covey.values import Value
 
 from ..peer import Peer
-from .confirmations import Confirmations
-from .dates import SAME_TIME, future_begins
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .interest import read_answer, read_interest
 from .lookback import handled_until, note_closed
-from .marks import restored_mark, with_marks
 from .message import TopicMessage
 from .multicast.threshold import Threshold
 from .properties import WAITED
 from .publishing.publication import Publication
+from .state.confirmations import Confirmations
+from .state.dates import SAME_TIME, future_begins
+from .state.marks import restored_mark, with_marks
+from .state.tombstones import Signatures, TombstoneLog
 from .subscribing.backlogs import backlogs_of
 from .subscribing.local import LocalDelivery
 from .subscribing.manager import SubscriptionManager
 from .subscribing.will_order import WillOrder
-from .tombstones import Signatures, TombstoneLog
 from .wire import Kind
 
 if TYPE_CHECKING:

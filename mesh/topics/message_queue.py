@@ -9,8 +9,8 @@ from collections.abc import Callable
 from covey.unexpected import note
 
 from .losses import Losses
-from .marks import is_state
 from .message import Messages, overhead_of, size_of
+from .state.marks import is_state
 
 MESSAGES_LIMIT = 100_000
 _MAX_QUEUED_BYTES = 256 << 20

@@ -19,9 +19,9 @@ from covey.unexpected import contained
 
 from ..peer import Peer
 from ..values.codec import Encoding
-from .confirmations import is_broker
-from .marks import with_marks
 from .properties import DELETED, RETAINED, WAITED
+from .state.confirmations import is_broker
+from .state.marks import with_marks
 
 if TYPE_CHECKING:
     from .host import AccessPolicy, TopicHost

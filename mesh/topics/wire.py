@@ -11,14 +11,14 @@ The frames that deliver messages are in `log/frames.py`.
     HISTORY   23  subscription(4) MessagePack                   many messages from a keeper
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
     TRAFFIC   84  subscription(4) time(8) MessagePack           a `TrafficReport`, once a second
-    TOMBSTONE 27  until(8) uuid(16) [proof] topic FF [proof] name   a tombstone of any node (`tombstones.py`)
-    WITHDRAWN 28  uuid(16) topic                                last words that were not due (`withdrawals.py`)
+    TOMBSTONE 27  until(8) uuid(16) [proof] topic FF [proof] name   a tombstone of any node (`state/tombstones.py`)
+    WITHDRAWN 28  uuid(16) topic                                last words that were not due (`state/withdrawals.py`)
     ANSWER    81  version(8) time(8) solicits(1)                 answers INTEREST (`interest.py`)
 
     from the subscriber
     INTEREST  85  MessagePack                                   asks whether it needs a connection
 
-    in whispers (`confirmations.py`)
+    in whispers (`state/confirmations.py`)
     CONFIRM   82  time(8) topic                                 asks whether a keeper holds a message
     CONFIRMED 83  time(8) held(1)
 """

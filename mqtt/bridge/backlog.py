@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from covey.mesh.topics.marks import is_last_words
+from covey.mesh.topics.state.marks import is_last_words
 
 from .kept import memory_of
 

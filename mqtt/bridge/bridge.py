@@ -11,7 +11,7 @@ from uuid import UUID
 
 from covey.errors import CoveyError, OptionError
 from covey.logs import get_logger
-from covey.mesh.topics.marks import is_deletion, is_last_words
+from covey.mesh.topics.state.marks import is_deletion, is_last_words
 from covey.mesh.topics.subscription import inbox_of
 from covey.unexpected import contained, run_until_one_ends
 

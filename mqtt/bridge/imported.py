@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from covey.mesh.topics.dates import SAME_TIME, rank, sent_of
+from covey.mesh.topics.state.dates import SAME_TIME, rank, sent_of
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage

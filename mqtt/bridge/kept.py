@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.current import current_of, is_deleted, is_newer, is_same
-from covey.mesh.topics.dates import rank, sent_of
-from covey.mesh.topics.marks import is_retained
+from covey.mesh.topics.state.current import current_of, is_deleted, is_newer, is_same
+from covey.mesh.topics.state.dates import rank, sent_of
+from covey.mesh.topics.state.marks import is_retained
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage

@@ -19,9 +19,9 @@ from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.logs import get_logger
 from covey.mesh.internal import hand_over_deletion
-from covey.mesh.topics.dates import SAME_TIME_NS, sent_of
-from covey.mesh.topics.marks import is_deletion, is_last_words
 from covey.mesh.topics.properties import DELETED
+from covey.mesh.topics.state.dates import SAME_TIME_NS, sent_of
+from covey.mesh.topics.state.marks import is_deletion, is_last_words
 from covey.mesh.values.json_values import typed_payload
 from covey.unexpected import run_until_one_ends
 

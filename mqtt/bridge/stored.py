@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
 from covey.mesh.internal import ask_keepers, has_keepers
-from covey.mesh.topics.marks import MQTT_RETAIN
 from covey.mesh.topics.message import all_properties
+from covey.mesh.topics.state.marks import MQTT_RETAIN
 from covey.mesh.values.codec import Encoding
 from covey.timers import wait_event
 

@@ -26,9 +26,9 @@ from uuid import UUID
 from covey.bounded import MAX_NODES, BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import current_values, even_if_incomplete, ping_publishers
-from covey.mesh.topics.current import current_of
-from covey.mesh.topics.marks import is_deletion, is_last_words, is_state
 from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.mesh.topics.state.current import current_of
+from covey.mesh.topics.state.marks import is_deletion, is_last_words, is_state
 from covey.mesh.topics.subscription import inbox_of
 from covey.security.trust.patterns import EVERYTHING
 from covey.system.clock import ClockSteps

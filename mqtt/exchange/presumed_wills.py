@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from typing import Any
 from uuid import UUID
 
-from covey.mesh.topics.dates import SAME_TIME
 from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.state.dates import SAME_TIME
 
 from ..protocol.messages import Batch
 from ..protocol.properties import batch_from_mesh

@@ -11,10 +11,10 @@ import time
 from typing import Any
 from uuid import UUID
 
-from covey.mesh.topics.dates import COPY_LAG, SAME_TIME, rank, sent_of
-from covey.mesh.topics.marks import MQTT_RETAIN, is_deletion, is_last_words, is_presumed
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import RETAINED
+from covey.mesh.topics.state.dates import COPY_LAG, SAME_TIME, rank, sent_of
+from covey.mesh.topics.state.marks import MQTT_RETAIN, is_deletion, is_last_words, is_presumed
 
 from ..protocol.properties import batches_from_mesh
 from .deliveries import Deliveries

@@ -12,9 +12,11 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.mesh.peer import Peer
-from covey.mesh.topics.current import current_of
-from covey.mesh.topics.dates import COPY_LAG, SAME_TIME
-from covey.mesh.topics.marks import (
+from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.mesh.topics.properties import DELETED, encode_properties
+from covey.mesh.topics.state.current import current_of
+from covey.mesh.topics.state.dates import COPY_LAG, SAME_TIME
+from covey.mesh.topics.state.marks import (
     INFERRED,
     MQTT_RETAIN,
     RESTORED,
@@ -26,8 +28,6 @@ from covey.mesh.topics.marks import (
     silent_since,
     succession_mark,
 )
-from covey.mesh.topics.message import TopicMessage, all_properties
-from covey.mesh.topics.properties import DELETED, encode_properties
 from covey.mesh.values.json_values import typed_payload
 
 from .predecessors import Predecessor

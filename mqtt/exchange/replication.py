@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from uuid import UUID
 
-from covey.mesh.topics.dates import future_begins, rank
+from covey.mesh.topics.state.dates import future_begins, rank
 
 from ..protocol.messages import Batch
 from ..protocol.properties import is_well_formed

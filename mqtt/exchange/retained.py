@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from uuid import UUID
 
-from covey.mesh.topics.dates import SAME_TIME
+from covey.mesh.topics.state.dates import SAME_TIME
 
 from ..protocol.filters import LevelTree
 from ..protocol.messages import Batch, text_size

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.dates import COPY_LAG, SAME_TIME, future_begins
 from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.state.dates import COPY_LAG, SAME_TIME, future_begins
 from covey.system.clock import ClockSteps
 
 from .predecessors import Predecessor

@@ -13,7 +13,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.logs import get_logger
-from covey.mesh.topics.dates import SAME_TIME
+from covey.mesh.topics.state.dates import SAME_TIME
 
 from ..protocol.messages import Batch
 from ..protocol.packets import QUOTA, PacketRefused

@@ -15,9 +15,9 @@ from operator import itemgetter
 from typing import Any, Final
 
 from covey.errors import OptionError
-from covey.mesh.topics.marks import MQTT_RETAIN, MQTT_WILL
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.state.marks import MQTT_RETAIN, MQTT_WILL
 from covey.mesh.values.json_values import typed_payload
 
 from .filters import INTERNAL, MAX_TOPIC, RESERVED, check_topic

@@ -4,9 +4,9 @@ import tracemalloc
 from uuid import uuid4
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.marks import origin_mark
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.state.marks import origin_mark
 from covey.recording.chunks import Channels, ChunkBuilder
 
 

@@ -9,9 +9,9 @@ import pytest
 
 import covey
 from covey.mesh.topics.inbox import Inbox
-from covey.mesh.topics.marks import as_last_words
 from covey.mesh.topics.message import fields_for
 from covey.mesh.topics.properties import DELETED, Attributes
+from covey.mesh.topics.state.marks import as_last_words
 from covey.mesh.topics.subscription import Subscription
 from covey.recording.clock import steady_time
 from covey.recording.recorder import Recorder, RingBuffer

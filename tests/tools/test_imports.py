@@ -31,7 +31,7 @@ _UNUSED = """
     aiohttp numpy pydantic rich sqlite3
 """
 _SUBSCRIBING = """
-    covey.mesh.topics.inbox covey.mesh.topics.ledger covey.mesh.topics.log.reader covey.mesh.topics.stored_frames
+    covey.mesh.topics.inbox covey.mesh.topics.state.ledger covey.mesh.topics.log.reader covey.mesh.topics.state.stored_frames
     covey.mesh.topics.subscribing.connection covey.mesh.topics.subscribing.progress
 """
 _CALLING = "covey.mesh.services"

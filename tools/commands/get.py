@@ -129,8 +129,8 @@ def _merge(
     patterns: Sequence[str], results: Sequence[list[TopicMessage]], *, exact: bool, by_time: bool
 ) -> list[TopicMessage]:
     """Return the results for several patterns as one, with each message once, in the order of `Node.get`."""
-    from covey.mesh.topics.dates import sent_of
     from covey.mesh.topics.pattern import FirstMatch
+    from covey.mesh.topics.state.dates import sent_of
 
     first_match = FirstMatch(patterns, exact=exact)
     merged: list[TopicMessage] = []

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from ..marks import presumed_dead_in
+from ..state.marks import presumed_dead_in
 from .batch import ENCODING, Row
 from .cursor import Cursor
 

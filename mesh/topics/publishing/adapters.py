@@ -18,9 +18,9 @@ from ..log.batch import EARLIER, ENCODING, FORGET, Columns, Reason, Retention, R
 from ..log.catch_up import Start
 from ..log.cursor import MAX_QUEUED_BYTES, Cursor
 from ..log.reader import Gap, Reader
-from ..marks import is_deletion_content
 from ..pattern import MAX_TOPIC_BYTES, TopicPattern
 from ..properties import split
+from ..state.marks import is_deletion_content
 from .content import Content
 from .progress import has_unsent
 from .recipient import ANONYMOUS, Recipient

@@ -12,7 +12,7 @@ from covey.system.clocks import TWO_TICKS_MS
 from ..host import AccessPolicy
 from ..log.log import Log
 from ..pattern import TopicPattern
-from ..tombstones import TombstoneLog
+from ..state.tombstones import TombstoneLog
 from ..wire import MAX_SUBSCRIPTIONS, MAX_TOTAL_PATTERN_BYTES, MAX_WATCHES
 from .batching import CountedTopic
 from .history import HistoryServer

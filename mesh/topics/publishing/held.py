@@ -16,10 +16,10 @@ from covey.unexpected import contained
 
 from ...peer import Peer
 from ..host import Count
-from ..marks import as_kept, as_undated
 from ..message import TopicMessage
 from ..pattern import TopicPattern
 from ..properties import KEEP, read_properties, split
+from ..state.marks import as_kept, as_undated
 from .summaries import NewestKept
 
 if TYPE_CHECKING:

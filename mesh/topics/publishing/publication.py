@@ -32,7 +32,7 @@ from ..host import AccessPolicy, NodeCounters, TopicHost
 from ..interest import Interest, InterestAnswer
 from ..log.cursor import Cursor
 from ..log.frames import Will
-from ..tombstones import REPLICAS, TombstoneLog
+from ..state.tombstones import REPLICAS, TombstoneLog
 from .closing import Backlogs, Barrier, wait_while_progressing
 from .newcomers import Newcomers
 from .recipient import FROZEN_AFTER, Recipient

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ..message import Role, StoredMessage, TopicMessage
 from ..pattern import TopicPattern
-from ..stored_frames import as_message, history_frame, stored_frame
+from ..state.stored_frames import as_message, history_frame, stored_frame
 from ..wire import WITH_NUMBER, Kind
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from ..host import TopicHost
     from ..inbox import Inbox
-    from ..tombstones import TombstoneLog
+    from ..state.tombstones import TombstoneLog
 
 _TellKeeper = Callable[[int, UUID, int], None]
 

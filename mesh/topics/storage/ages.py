@@ -16,8 +16,8 @@ from typing import NamedTuple, Self
 from covey.bounded import BoundedTable
 from covey.system.clock import ClockSteps
 
-from ..dates import future_begins, is_undated, undated
 from ..message import UNDATED_BEFORE
+from ..state.dates import future_begins, is_undated, undated
 
 _SAVE_INTERVAL = 60_000
 """Milliseconds between updates of the file's running time. Saving it with each commit would add two statements to all

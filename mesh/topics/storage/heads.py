@@ -1,7 +1,7 @@
 """Records which messages of a keeper's file are current.
 
 A message is compared with its topic's current value once, when it arrives, and the table `heads` has the result.
-Dates are compared again only when a topic's current value is forgotten. `current.py` has the rule for every decision.
+Dates are compared again only when a topic's current value is forgotten. `state/current.py` has the rule for every decision.
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 
-from ..current import current_of, is_same, may_have_died_later
-from ..dates import COPY_LAG, SAME_TIME_NS, is_undated, rank, sent_of, timestamp_of
-from ..marks import (
+from ..message import StoredMessage, TopicMessage
+from ..properties import KEEP, split
+from ..state.current import current_of, is_same, may_have_died_later
+from ..state.dates import COPY_LAG, SAME_TIME_NS, is_undated, rank, sent_of, timestamp_of
+from ..state.marks import (
     is_deletion_content,
     is_retained_content,
     origin_of,
@@ -28,8 +30,6 @@ from ..marks import (
     replaced_timestamp,
     silent_since,
 )
-from ..message import StoredMessage, TopicMessage
-from ..properties import KEEP, split
 from .ages import Dates
 from .schema import in_lists
 

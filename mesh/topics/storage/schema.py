@@ -15,8 +15,8 @@ from covey.system.descriptors import closing_on_error
 from covey.system.files import create_if_missing
 
 from ...values.codec import Encoding
-from ..marks import LAST_WORDS, MQTT_RETAIN, with_marks
 from ..properties import DELETED, KEEP, read_properties, split
+from ..state.marks import LAST_WORDS, MQTT_RETAIN, with_marks
 
 _log = get_logger(__name__)
 _APPLICATION = 0x636F7679

@@ -10,9 +10,9 @@ from uuid import UUID
 from covey.logs import get_logger
 
 from ...peer import Peer
-from ..dates import SAME_TIME_NS, sent_of
-from ..marks import as_last_words, deletion_of, is_backdated, is_deletion_content, silent_since
 from ..message import Role, StoredMessage, content_of, message_of
+from ..state.dates import SAME_TIME_NS, sent_of
+from ..state.marks import as_last_words, deletion_of, is_backdated, is_deletion_content, silent_since
 from .ages import Dates
 from .heads import Candidate, Heads
 

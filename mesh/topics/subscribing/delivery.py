@@ -16,9 +16,9 @@ from ...peer import Peer
 from ..inbox import MAX_DELAY, Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
-from ..marks import as_undated
 from ..message import Messages, TopicMessage, message_of
-from ..stored_frames import AGE_IS_UNKNOWN, read_history, read_stored
+from ..state.marks import as_undated
+from ..state.stored_frames import AGE_IS_UNKNOWN, read_history, read_stored
 from ..wire import HEAD, STAMP, WITH_NUMBER, Kind
 from .backpressure import Backpressure
 from .delays import DelayMonitor

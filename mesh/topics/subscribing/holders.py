@@ -9,9 +9,9 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.logs import get_logger
 
-from ..confirmations import is_broker
-from ..marks import is_kept_by_sender
 from ..pattern import TopicPattern
+from ..state.confirmations import is_broker
+from ..state.marks import is_kept_by_sender
 from .state import Respondent
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ..dates import SAME_TIME
 from ..host import TopicHost
-from ..marks import as_kept
 from ..message import TopicMessage, message_of
 from ..pattern import PatternIndex, TopicPattern
+from ..state.dates import SAME_TIME
+from ..state.marks import as_kept
 from .wills import WillRegistry
 
 if TYPE_CHECKING:

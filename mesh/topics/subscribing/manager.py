@@ -25,9 +25,9 @@ from covey.timers import EarliestTimer
 from ...peer import Peer
 from ..host import UNRESTRICTED, AccessPolicy, TopicHost
 from ..interest import InterestAnswer, digest_of
-from ..marks import is_last_words, is_retained
 from ..message import TopicMessage
-from ..tombstones import TombstoneLog
+from ..state.marks import is_last_words, is_retained
+from ..state.tombstones import TombstoneLog
 from .direct import DirectWriters, TellKeeper
 from .interests import Interests
 from .registry import Registry

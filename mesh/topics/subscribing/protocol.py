@@ -16,8 +16,8 @@ from covey.transports.stream import StreamLink
 from ...peer import Peer
 from ..inbox import Inbox
 from ..pattern import TopicPattern
+from ..state.withdrawals import read_withdrawal
 from ..wire import DIRECT, WITH_NUMBER, Kind
-from ..withdrawals import read_withdrawal
 from .backpressure import Backpressure
 from .delays import DelayMonitor
 from .delivery import Delivery

@@ -11,7 +11,7 @@ from covey.errors import OptionError
 from ...peer import Peer
 from ..host import AccessPolicy, TopicHost
 from ..pattern import PatternIndex
-from ..tombstones import TombstoneLog
+from ..state.tombstones import TombstoneLog
 from ..wire import MAX_SUBSCRIPTIONS, MAX_TOTAL_PATTERN_BYTES, MAX_WATCHES
 from .wills import WillRegistry
 

@@ -16,9 +16,9 @@ from uuid import UUID
 from covey import timeouts
 from covey.unexpected import contained
 
-from ..dates import sent_of
 from ..host import TopicHost
 from ..message import TopicMessage, overhead_of
+from ..state.dates import sent_of
 from .state import StreamState
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 from covey.errors import OptionError
 from covey.unexpected import keep_running
 
-from ..dates import SAME_TIME_NS
-from ..marks import is_last_words
 from ..message import TopicMessage
+from ..state.dates import SAME_TIME_NS
+from ..state.marks import is_last_words
 
 if TYPE_CHECKING:
     from ..inbox import Inbox

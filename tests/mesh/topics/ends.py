@@ -6,8 +6,8 @@ from uuid import uuid4
 
 from covey.mesh.topics.host import AccessPolicy, TopicHost
 from covey.mesh.topics.publishing.publication import Publication
+from covey.mesh.topics.state.tombstones import TombstoneLog
 from covey.mesh.topics.subscribing.manager import SubscriptionManager
-from covey.mesh.topics.tombstones import TombstoneLog
 
 
 class _Host(TopicHost):

@@ -5,9 +5,9 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.marks import LAST_WORDS, RESTORED, origin_mark
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.state.marks import LAST_WORDS, RESTORED, origin_mark
 from covey.mqtt.exchange.predecessors import Predecessor, Predecessors
 
 SECOND = 10**9

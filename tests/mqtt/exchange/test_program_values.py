@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from covey.mesh.topics.dates import COPY_LAG
 from covey.mesh.topics.properties import DELETED, RETAINED
+from covey.mesh.topics.state.dates import COPY_LAG
 from tests.mqtt.exchange.retaining import LARGER, PROGRAM, TOPIC, Broker, value
 
 FROM_RETAIN = {RETAINED: "1"}

@@ -6,8 +6,8 @@ It is read from the holder itself, because readers would hide a relapse whenever
 from collections import defaultdict
 from typing import NamedTuple
 
-from covey.mesh.topics.marks import is_state
-from covey.mesh.topics.stored_frames import as_message
+from covey.mesh.topics.state.marks import is_state
+from covey.mesh.topics.state.stored_frames import as_message
 
 _UNWRITTEN_TIME = 0.5
 """Seconds for which a broker's change may be only in memory, where a crash loses it."""

@@ -219,7 +219,7 @@ def max_age_is_ignored():
 
 @_bug("current", "--drills current-value")
 def last_value_to_arrive_is_current():
-    _disable("covey.mesh.topics.ledger:Ledger._schedule_repeat")
+    _disable("covey.mesh.topics.state.ledger:Ledger._schedule_repeat")
 
 
 @_bug("strangers", "--drills strangers")
@@ -283,7 +283,7 @@ def cancelled_handler_continues():
 
 @_bug("last write", "--state", first_seed=5)
 def values_are_ranked_by_timestamp():
-    _replace("covey.mesh.topics.current:sent_of", lambda message: message.published)
+    _replace("covey.mesh.topics.state.current:sent_of", lambda message: message.published)
 
 
 @_bug("convergence", "--state", first_seed=7)

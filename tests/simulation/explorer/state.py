@@ -42,7 +42,7 @@ from math import inf
 from pathlib import Path
 
 from covey.errors import IncompleteResult, NotStored
-from covey.mesh.topics.dates import MAX_CLOCK_ERROR
+from covey.mesh.topics.state.dates import MAX_CLOCK_ERROR
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess

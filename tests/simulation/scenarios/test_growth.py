@@ -30,7 +30,7 @@ OTHER_LIMITS = {
     "mesh.topics.storage.heads._MAX_DISPLACED": REMEMBERED,
     "mesh.topics.storage.store._MAX_CACHED_SERIES": 2,
     "mesh.topics.storage.store._MAX_DEPARTED": 1,
-    "mesh.topics.withdrawals._MAX_BYTES": 500,
+    "mesh.topics.state.withdrawals._MAX_BYTES": 500,
     "mqtt.exchange.reversals.MAX_DEATHS": REMEMBERED,
 }
 """The limits in bytes or seconds, and those that are sized for topics or messages, scaled down too."""

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from covey.mesh.topics.marks import SUCCEEDS
 from covey.mesh.topics.message import all_properties
+from covey.mesh.topics.state.marks import SUCCEEDS
 from covey.mqtt.broker import ClientLimits
 from covey.tools.commands import clear, pub
 from tests.simulation import simulated

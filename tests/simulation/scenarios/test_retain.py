@@ -7,7 +7,7 @@ import time
 import pytest
 
 from covey.errors import NotStored, ResourceError
-from covey.mesh.topics.confirmations import Confirmations
+from covey.mesh.topics.state.confirmations import Confirmations
 from covey.mesh.topics.storage.store import MessageStore
 from covey.mqtt.store.file import BrokerFile
 from covey.security.trust.patterns import Patterns

@@ -13,13 +13,13 @@ import pytest
 from msgspec.structs import replace
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.current import current_of
-from covey.mesh.topics.marks import is_deletion, is_state
+from covey.mesh.topics.state.current import current_of
+from covey.mesh.topics.state.marks import is_deletion, is_state
+from covey.mesh.topics.state.stored_frames import as_message
 from covey.mesh.topics.storage import heads
 from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.storage.store import MessageStore
-from covey.mesh.topics.stored_frames import as_message
-from tests.mesh.topics.test_current import CASES, SECOND, A, B, C, deletion, last_words, restored, value
+from tests.mesh.topics.state.test_current import CASES, SECOND, A, B, C, deletion, last_words, restored, value
 
 
 def store_all(store, messages):

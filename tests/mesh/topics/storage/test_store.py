@@ -20,9 +20,9 @@ from msgspec.structs import replace
 
 import covey.mesh.topics.storage.ages as ages
 from covey.errors import ResourceError
-from covey.mesh.topics.dates import is_undated, undated
 from covey.mesh.topics.message import Role
 from covey.mesh.topics.properties import KEEP
+from covey.mesh.topics.state.dates import is_undated, undated
 from covey.mesh.topics.storage.heads import Heads
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from tests.marks import not_on_windows

@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from covey.mesh.topics.withdrawals import Withdrawals, read_withdrawal
+from covey.mesh.topics.state.withdrawals import Withdrawals, read_withdrawal
 
 AUTHOR = UUID(int=1)
 

@@ -8,10 +8,10 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.current import current_of
-from covey.mesh.topics.marks import RESTORED, as_last_words
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import DELETED, encode_properties
+from covey.mesh.topics.state.current import current_of
+from covey.mesh.topics.state.marks import RESTORED, as_last_words
 
 SECOND = 10**9
 A, B, C = (Peer(UUID(int=number), f"node {number}", "") for number in range(1, 4))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from covey.mesh.topics.current import current_of
-from covey.mesh.topics.marks import (
+from covey.mesh.topics.state.current import current_of
+from covey.mesh.topics.state.marks import (
     LAST_WORDS,
     RESTORED,
     as_kept,
@@ -19,7 +19,7 @@ from covey.mesh.topics.marks import (
     succession_mark,
     timing_of,
 )
-from tests.mesh.topics.test_current import SECOND, A, B, last_words, value
+from tests.mesh.topics.state.test_current import SECOND, A, B, last_words, value
 
 
 def test_last_words_keep_the_times_of_their_author_when_they_are_postponed():

@@ -23,7 +23,8 @@ from covey.bounded import BoundedTable, NodeTable
 from covey.logs import get_logger
 from covey.system.clock import ClockSteps
 
-from ..peer import Peer
+from ...peer import Peer
+from ..message import TopicMessage, all_properties
 from .current import (
     current_of,
     follows,
@@ -52,7 +53,6 @@ from .marks import (
     is_value,
     postponed,
 )
-from .message import TopicMessage, all_properties
 
 _log = get_logger(__name__)
 _MAX_TOPICS = 100_000

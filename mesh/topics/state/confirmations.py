@@ -24,10 +24,10 @@ from covey.escaping import printable
 from covey.logs import get_logger
 from covey.unexpected import contained
 
-from ..headers import HEADER_MQTT
-from ..peer import Peer
-from .host import TopicHost
-from .wire import MAX_TIME, Kind
+from ...headers import HEADER_MQTT
+from ...peer import Peer
+from ..host import TopicHost
+from ..wire import MAX_TIME, Kind
 
 _log = get_logger(__name__)
 _QUESTION = Struct("!BQ")

@@ -10,15 +10,15 @@ from uuid import UUID
 
 import msgspec
 
-from ..peer import Peer
+from ...peer import Peer
+from ..message import Role, TopicMessage, message_of
+from ..properties import KEEP
+from ..wire import HEAD, MAX_TIME, STAMP, Kind
 from .dates import is_undated
 from .marks import as_undated
-from .message import Role, TopicMessage, message_of
-from .properties import KEEP
-from .wire import HEAD, MAX_TIME, STAMP, Kind
 
 if TYPE_CHECKING:
-    from .message import StoredMessage
+    from ..message import StoredMessage
 
 _ID = Struct("!I")
 """The ID of the subscription."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from .message import UNDATED_BEFORE, TopicMessage
+from ..message import UNDATED_BEFORE, TopicMessage
 
 SAME_TIME: Final = 0.1
 """Seconds by which two receivers may disagree about the time of one message. Each converts it by its own estimate of

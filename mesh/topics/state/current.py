@@ -15,6 +15,8 @@ from collections.abc import Container, Iterator, Sequence
 from typing import Any
 from uuid import UUID
 
+from ..message import TopicMessage, all_properties
+from ..properties import RETAINED
 from .dates import SAME_TIME_NS, is_undated, rank, sent_of
 from .marks import (
     MQTT_RETAIN,
@@ -31,8 +33,6 @@ from .marks import (
     succeeded_author,
     timing_of,
 )
-from .message import TopicMessage, all_properties
-from .properties import RETAINED
 
 _Message = TopicMessage[Any]
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 from uuid import UUID
 
-from .wire import Kind
+from ..wire import Kind
 
 _HEAD = Struct("!B16s")
 """The kind and the author's UUID. The topic follows."""

@@ -18,8 +18,8 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 
-from ..peer import Peer
-from .wire import Kind
+from ...peer import Peer
+from ..wire import Kind
 
 _MAX_TOMBSTONES = 10_000
 _MAX_BYTES = 16 << 20

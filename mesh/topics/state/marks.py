@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from covey.errors import OptionError
 
-from ..peer import Peer
+from ...peer import Peer
+from ..message import TopicMessage, all_properties
+from ..properties import DELETED, KEEP, RETAINED, encode_properties, join, read_properties, split
 from .dates import BELOW_ALL, MAX_CLOCK_ERROR, SAME_TIME_NS, sent_of, undated
-from .message import TopicMessage, all_properties
-from .properties import DELETED, KEEP, RETAINED, encode_properties, join, read_properties, split
 
 RESTORED: Final = "$covey/restored"
 """Marks a value that was kept without being published. It is `_UNDATED`, or else the nanoseconds by which the value's

@@ -2,7 +2,7 @@
 
 import time
 
-from covey.mesh.topics.dates import is_undated, rank, timestamp_of, undated
+from covey.mesh.topics.state.dates import is_undated, rank, timestamp_of, undated
 
 HOUR = 3600 * 10**9
 

@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.latest import LatestSubscription
-from covey.mesh.topics.ledger import Ledger
-from covey.mesh.topics.marks import as_last_words
 from covey.mesh.topics.message import StoredMessage, TopicMessage
 from covey.mesh.topics.properties import KEEP
+from covey.mesh.topics.state.ledger import Ledger
+from covey.mesh.topics.state.marks import as_last_words
+from covey.mesh.topics.state.stored_frames import as_message
 from covey.mesh.topics.storage.ingest import Ingest
-from covey.mesh.topics.stored_frames import as_message
 from covey.system.clock import ClockSteps
 from tests.mesh.topics.ends import Publisher
 from tests.waiting import until
@@ -67,7 +67,7 @@ def stored(publisher, peer, topic):
 def test_a_full_ledger_warns_once_and_forgets_the_values_updated_longest_ago(
     limit, value, monkeypatch, caplog
 ):
-    monkeypatch.setattr(f"covey.mesh.topics.ledger.{limit}", value)
+    monkeypatch.setattr(f"covey.mesh.topics.state.ledger.{limit}", value)
     ledger = Ledger()
     for number in range(50):
         for topic in ("busy", f"t/{number}"):
@@ -82,7 +82,7 @@ def test_a_value_that_its_publisher_has_replaced_is_outdated_without_ranking(mon
     ledger = Ledger()
     older, newer = [message(ROBOT, published, keep=True) for published in (1, 2)]
     ledger.note_all_kept([newer])
-    monkeypatch.delattr("covey.mesh.topics.ledger.current_of")
+    monkeypatch.delattr("covey.mesh.topics.state.ledger.current_of")
     assert (ledger.is_outdated(older), ledger.is_outdated(newer)) == (True, False)
 
 

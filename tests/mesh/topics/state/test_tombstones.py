@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.tombstones import TombstoneLog
+from covey.mesh.topics.state.tombstones import TombstoneLog
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.permissions import PermissionChecks
 from covey.mesh.trust.pinned import PinnedTrust
