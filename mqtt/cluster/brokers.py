@@ -7,7 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from ..exchange.statements import Retained
+from ..exchange.retention.statements import Retained
 from ..protocol.filters import RESERVED
 from ..protocol.messages import Batch
 from ..sessions.router import Groups

@@ -28,7 +28,7 @@ from covey.mesh.events import Exited, Offered
 from covey.unexpected import contained, keep_running, run_until_one_ends
 
 from ..exchange.exchange import Exchange
-from ..exchange.statements import LastWill, Retained
+from ..exchange.retention.statements import LastWill, Retained
 from ..exchange.times import Date, Instant
 from ..protocol.properties import is_well_formed
 from ..sessions.session import ClientSession

@@ -13,7 +13,7 @@ from msgspec.msgpack import Decoder
 from covey.security.trust.patterns import EVERYTHING, MAX_PATTERNS, Patterns
 from covey.values import Value
 
-from ..exchange.statements import LastWill, Lifetime, Retained, UnixTime
+from ..exchange.retention.statements import LastWill, Lifetime, Retained, UnixTime
 from ..protocol.messages import DUPLICATE, Batch, deadline
 from ..protocol.packets import NEVER, PUBLISH
 from ..protocol.properties import is_well_formed

@@ -16,10 +16,10 @@ from ..sessions.accounting import Accounts
 from ..sessions.gate import Gate
 from ..sessions.router import Router
 from ..sessions.session import ClientSession, Subscription
-from .brokers import Brokers
 from .ingress import Ingress
 from .mesh import MeshLink
-from .retention import Retention
+from .retention.brokers import Brokers
+from .retention.retention import Retention
 from .services import Services
 
 if TYPE_CHECKING:

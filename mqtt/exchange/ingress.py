@@ -51,9 +51,9 @@ from ..protocol.properties import batches_from_mesh
 from ..sessions.accounting import Accounts
 from ..sessions.router import Router
 from ..sessions.session import ClientSession
-from .brokers import Brokers
 from .order import ClientOrder
-from .retention import Retention
+from .retention.brokers import Brokers
+from .retention.retention import Retention
 from .times import Date
 
 if TYPE_CHECKING:

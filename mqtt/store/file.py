@@ -20,7 +20,7 @@ from covey.system.file_thread import FileThread
 from covey.system.files import create_if_missing, replace_file
 from covey.timers import wait_event
 
-from ..exchange.retained import TOMBSTONE_LIFETIME, RestoredMessage, RetainedMessages
+from ..exchange.retention.retained import TOMBSTONE_LIFETIME, RestoredMessage, RetainedMessages
 from ..sessions.session import SessionJournal
 from .retained import RetainedRow, read_retained, write_retained
 from .schema import migrate

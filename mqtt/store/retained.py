@@ -9,7 +9,7 @@ from uuid import UUID
 
 import msgspec
 
-from ..exchange.retained import TOMBSTONE_LIFETIME, Dating, RestoredMessage, RetainedMessages
+from ..exchange.retention.retained import TOMBSTONE_LIFETIME, Dating, RestoredMessage, RetainedMessages
 from ..exchange.times import Date, Origin, StatementTime
 from ..protocol.messages import Batch
 

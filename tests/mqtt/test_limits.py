@@ -18,7 +18,7 @@ from covey.mqtt import broker as broker_module
 from covey.mqtt import buffers, connection
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.connection import CONNECT_TIMEOUT
-from covey.mqtt.exchange import retained
+from covey.mqtt.exchange.retention import retained
 from covey.mqtt.protocol.messages import Batch
 from covey.mqtt.protocol.packets import (
     ALIAS,

@@ -12,8 +12,8 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
 from covey.mqtt.exchange.mesh import MeshLink
-from covey.mqtt.exchange.retention import Retention
-from covey.mqtt.exchange.statements import Retained
+from covey.mqtt.exchange.retention.retention import Retention
+from covey.mqtt.exchange.retention.statements import Retained
 from covey.mqtt.protocol.messages import Batch
 from covey.mqtt.sessions.accounting import Accounts
 from covey.mqtt.sessions.router import Router

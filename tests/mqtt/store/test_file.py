@@ -15,7 +15,7 @@ import pytest
 
 import covey
 from covey.errors import ResourceError
-from covey.mqtt.exchange.retained import RetainedMessages
+from covey.mqtt.exchange.retention.retained import RetainedMessages
 from covey.mqtt.protocol.messages import Batch
 from covey.mqtt.store import file as broker_file
 from covey.mqtt.store.file import BrokerFile

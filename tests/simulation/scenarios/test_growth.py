@@ -31,7 +31,7 @@ OTHER_LIMITS = {
     "mesh.topics.storage.store._MAX_CACHED_SERIES": 2,
     "mesh.topics.storage.store._MAX_DEPARTED": 1,
     "mesh.topics.state.withdrawals._MAX_BYTES": 500,
-    "mqtt.exchange.reversals.MAX_DEATHS": REMEMBERED,
+    "mqtt.exchange.retention.reversals.MAX_DEATHS": REMEMBERED,
 }
 """The limits in bytes or seconds, and those that are sized for topics or messages, scaled down too."""
 CONTAINERS = dict, list, set, frozenset, deque, bytearray

@@ -11,9 +11,9 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 
+from ..times import StatementTime
 from .retained import RetainedMessage
 from .retained_dates import RetainedDates
-from .times import StatementTime
 
 _MAX_REPLACED = 1000
 """The replaced messages that are held in case their topics are forgotten. They do not count for the memory limit."""

@@ -11,10 +11,10 @@ from uuid import UUID
 
 from covey.mesh.topics.state.dates import SAME_TIME
 
-from ..protocol.filters import LevelTree
-from ..protocol.messages import Batch, text_size
+from ...protocol.filters import LevelTree
+from ...protocol.messages import Batch, text_size
+from ..times import NO_DATE, NO_ORIGIN, Date, Deadline, Origin, StatementTime, moved, next_tick
 from .predecessors import Predecessors
-from .times import NO_DATE, NO_ORIGIN, Date, Deadline, Origin, StatementTime, moved, next_tick
 
 MAX_RETAINED = 100_000
 """Maximum number of topics with a retained message. Each is a kept value of the broker's node, and a subscription's

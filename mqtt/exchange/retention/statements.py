@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from covey.mesh.topics.wire import MAX_TIME
 from covey.values import Value
 
-from ..protocol.messages import Batch, deadline
-from ..protocol.packets import NEVER
+from ...protocol.messages import Batch, deadline
+from ...protocol.packets import NEVER
+from ..times import NO_DATE, NO_ORIGIN, UNKNOWN_DATE, Date, Origin, SenderDate, StatementTime, Timestamp
 from .retained import Dating, RetainedMessage
-from .times import NO_DATE, NO_ORIGIN, UNKNOWN_DATE, Date, Origin, SenderDate, StatementTime, Timestamp
 
 _MAX_TIME = 8e9
 """The latest Unix time that is accepted. In nanoseconds, it still fits into a signed 64-bit integer."""

@@ -16,7 +16,17 @@ from covey.mesh.topics.properties import RETAINED
 from covey.mesh.topics.state.dates import COPY_LAG, SAME_TIME, rank, sent_of
 from covey.mesh.topics.state.marks import MQTT_RETAIN, is_deletion, is_last_words, is_presumed
 
-from ..protocol.properties import batches_from_mesh
+from ...protocol.properties import batches_from_mesh
+from ..times import (
+    NO_DATE,
+    UNKNOWN_DATE,
+    Date,
+    Origin,
+    StatementTime,
+    just_after,
+    next_tick,
+    time_replaced_by,
+)
 from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
@@ -27,7 +37,6 @@ from .retained_dates import margin_for
 from .retention_state import RetentionState
 from .reversals import Replaced
 from .statements import Retained
-from .times import NO_DATE, UNKNOWN_DATE, Date, Origin, StatementTime, just_after, next_tick, time_replaced_by
 
 
 class ProgramValues:

@@ -15,14 +15,15 @@ from msgspec.structs import replace
 from covey.logs import get_logger
 from covey.mesh.topics.state.dates import SAME_TIME
 
-from ..protocol.messages import Batch
-from ..protocol.packets import QUOTA, PacketRefused
-from ..protocol.properties import is_well_formed
-from ..sessions.accounting import Accounts
-from ..sessions.router import Router
+from ...protocol.messages import Batch
+from ...protocol.packets import QUOTA, PacketRefused
+from ...protocol.properties import is_well_formed
+from ...sessions.accounting import Accounts
+from ...sessions.router import Router
+from ..mesh import MeshLink
+from ..times import Date, Timestamp
 from .brokers import Brokers
 from .deliveries import Deliveries
-from .mesh import MeshLink
 from .ownership import Ownership
 from .predecessors import Predecessor
 from .presumed_wills import PresumedWills
@@ -34,7 +35,6 @@ from .retained_dates import RetainedDates
 from .retention_state import RetentionState
 from .reversals import Reversals
 from .statements import Retained
-from .times import Date, Timestamp
 from .wills import ClientWills
 
 _log = get_logger(__name__)

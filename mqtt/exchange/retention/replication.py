@@ -11,16 +11,9 @@ from uuid import UUID
 
 from covey.mesh.topics.state.dates import future_begins, rank
 
-from ..protocol.messages import Batch
-from ..protocol.properties import is_well_formed
-from .deliveries import Deliveries
-from .ownership import Ownership
-from .predecessors import Predecessor
-from .ranking import Ranking
-from .retained import NO_ROOM, Dating, RetainedMessage
-from .retention_state import RetentionState
-from .statements import Retained
-from .times import (
+from ...protocol.messages import Batch
+from ...protocol.properties import is_well_formed
+from ..times import (
     UNKNOWN_DATE,
     Date,
     Instant,
@@ -30,6 +23,13 @@ from .times import (
     time_of_will,
     time_replaced_by,
 )
+from .deliveries import Deliveries
+from .ownership import Ownership
+from .predecessors import Predecessor
+from .ranking import Ranking
+from .retained import NO_ROOM, Dating, RetainedMessage
+from .retention_state import RetentionState
+from .statements import Retained
 
 _MAX_DATE_ERROR = 10**9
 """Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take

@@ -14,12 +14,12 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from ..protocol.messages import Batch
+from ...protocol.messages import Batch
+from ..times import NO_DATE, Date, StatementTime
 from .ranking import Ranking
 from .retained import Dating, RetainedMessage
 from .retention_state import RetentionState
 from .statements import LastWill, Retained
-from .times import NO_DATE, Date, StatementTime
 
 _ADOPTION_DELAY = 1.0
 """Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do

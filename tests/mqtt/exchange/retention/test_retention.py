@@ -2,7 +2,7 @@
 
 import time
 
-from covey.mqtt.exchange.retained import Dating, RestoredMessage
+from covey.mqtt.exchange.retention.retained import Dating, RestoredMessage
 from covey.mqtt.exchange.times import next_tick
 from tests.mqtt.exchange.retaining import LARGER, OWN, TOPIC, Broker, batch
 

@@ -5,7 +5,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from covey.mqtt.exchange.statements import Retained
+from covey.mqtt.exchange.retention.statements import Retained
 from tests.mqtt.exchange.retaining import LARGER, OWN, SMALLER, Broker, batch
 
 

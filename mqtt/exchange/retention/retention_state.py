@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 from uuid import UUID
 
-from ..sessions.accounting import Accounts
-from ..sessions.router import Router
+from ...sessions.accounting import Accounts
+from ...sessions.router import Router
+from ..mesh import MeshLink
 from .brokers import Brokers
-from .mesh import MeshLink
 from .retained import RetainedMessages
 from .retained_dates import RetainedDates
 from .reversals import Reversals

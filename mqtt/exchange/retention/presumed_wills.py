@@ -13,8 +13,9 @@ from uuid import UUID
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.state.dates import SAME_TIME
 
-from ..protocol.messages import Batch
-from ..protocol.properties import batch_from_mesh
+from ...protocol.messages import Batch
+from ...protocol.properties import batch_from_mesh
+from ..times import Date, StatementTime, just_after, time_of_will
 from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
@@ -22,7 +23,6 @@ from .ranking import Ranking
 from .retained import NO_ROOM, Dating
 from .retention_state import RetentionState
 from .statements import Retained
-from .times import Date, StatementTime, just_after, time_of_will
 
 
 class PresumedWills:

@@ -7,10 +7,10 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 
-from ..protocol.messages import Batch
-from ..sessions.accounting import MAX_SESSIONS
-from ..sessions.session import session_tag
-from .mesh import MeshLink
+from ...protocol.messages import Batch
+from ...sessions.accounting import MAX_SESSIONS
+from ...sessions.session import session_tag
+from ..mesh import MeshLink
 from .statements import LastWill
 
 

@@ -5,7 +5,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from covey.mqtt.exchange.retained import Dating, RestoredMessage
+from covey.mqtt.exchange.retention.retained import Dating, RestoredMessage
 from tests.mqtt.exchange.retaining import LARGER, TOPIC, Broker, batch, value
 
 

@@ -8,7 +8,7 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
 from covey.mesh.topics.state.marks import LAST_WORDS, RESTORED, origin_mark
-from covey.mqtt.exchange.predecessors import Predecessor, Predecessors
+from covey.mqtt.exchange.retention.predecessors import Predecessor, Predecessors
 
 SECOND = 10**9
 PANEL, OTHER = UUID(int=1), UUID(int=2)

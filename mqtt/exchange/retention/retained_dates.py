@@ -17,9 +17,9 @@ from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.state.dates import COPY_LAG, SAME_TIME, future_begins
 from covey.system.clock import ClockSteps
 
+from ..times import UNKNOWN_DATE, Date, StatementTime, moved
 from .predecessors import Predecessor
 from .retained import MAX_RETAINED, Dating, RetainedMessage, RetainedMessages
-from .times import UNKNOWN_DATE, Date, StatementTime, moved
 
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""

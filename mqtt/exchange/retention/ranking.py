@@ -30,11 +30,11 @@ from covey.mesh.topics.state.marks import (
 )
 from covey.mesh.values.json_values import typed_payload
 
+from ..times import NO_DATE, UNKNOWN_DATE, Date, StatementTime
 from .predecessors import Predecessor
 from .retained import MAX_RETAINED, Dating, RetainedMessage
 from .retention_state import RetentionState
 from .reversals import MAX_DEATHS
-from .times import NO_DATE, UNKNOWN_DATE, Date, StatementTime
 
 _REVISION_STEP = 0.001
 """Seconds by which a message is dated later when only its marks change, so that keepers take it for a new one."""

@@ -21,11 +21,11 @@ from covey.mesh.topics.properties import encode_properties
 from covey.mesh.topics.state.current import current_of, is_deletable
 from covey.mesh.topics.state.marks import LAST_WORDS, author_of, is_last_words
 
-from ..protocol.messages import Batch
-from ..sessions.session import ClientRoute, Subscription
+from ...protocol.messages import Batch
+from ...sessions.session import ClientRoute, Subscription
+from ..times import Date, Instant, StatementTime
 from .retained_dates import as_rank
 from .retention_state import RetentionState
-from .times import Date, Instant, StatementTime
 
 _MAX_SEEN = 200_000
 """Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""

@@ -2,7 +2,7 @@
 
 import time
 
-from covey.mqtt.exchange.statements import Retained
+from covey.mqtt.exchange.retention.statements import Retained
 from covey.mqtt.exchange.times import time_of_will
 from tests.mqtt.exchange.retaining import LARGER, Broker, batch
 

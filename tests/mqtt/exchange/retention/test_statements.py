@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from covey.mqtt.exchange.retained import Dating, RetainedMessage
-from covey.mqtt.exchange.statements import Retained
+from covey.mqtt.exchange.retention.retained import Dating, RetainedMessage
+from covey.mqtt.exchange.retention.statements import Retained
 from covey.mqtt.exchange.times import UNKNOWN_DATE
 from tests.mqtt.exchange.retaining import OWN, batch
 

@@ -18,7 +18,7 @@ from covey.mesh.topics.state.dates import SAME_TIME_NS
 from covey.mesh.topics.state.marks import MQTT_RETAIN, RESTORED, author_of, is_presumed, marked_origin
 from covey.mesh.topics.wire import MAX_TIME
 
-from .times import Date, Origin, StatementTime, Timestamp
+from ..times import Date, Origin, StatementTime, Timestamp
 
 _MAX_TOPICS = 200_000
 """As many topics as can have a retained message or a tombstone."""

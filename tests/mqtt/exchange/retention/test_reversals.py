@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from covey.mqtt.exchange.retained import Dating, RetainedMessage
-from covey.mqtt.exchange.reversals import Replaced, Reversals
+from covey.mqtt.exchange.retention.retained import Dating, RetainedMessage
+from covey.mqtt.exchange.retention.reversals import Replaced, Reversals
 from tests.mqtt.exchange.retaining import LARGER, OWN, PROGRAM, TOPIC, batch
 
 

@@ -8,8 +8,8 @@ from uuid import UUID
 import pytest
 
 from covey.mqtt.broker import ClientLimits
-from covey.mqtt.exchange.retained import RetainedMessages
-from covey.mqtt.exchange.statements import LastWill
+from covey.mqtt.exchange.retention.retained import RetainedMessages
+from covey.mqtt.exchange.retention.statements import LastWill
 from covey.mqtt.protocol.messages import Batch
 from tests.waiting import until
 
