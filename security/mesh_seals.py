@@ -62,14 +62,14 @@ class _Sealer:
 
 
 class RecordSealer(_Sealer):
-    """Seals the records that a mesh stores on external servers, with one key per purpose (`docs/wire/etcd.md`)."""
+    """Seals a mesh's records on external servers, with one key per purpose (`docs/internals/wire/etcd.md`)."""
 
     def __init__(self, secret: Secret, mesh: str, purpose: str, random: RandomBytes = os.urandom) -> None:
         super().__init__(b"CVR\x01", AeadKey(secret.derive(purpose, mesh)), random)
 
 
 class RequestSealer(_Sealer):
-    """Seals and signs the messages between members and hubs (`docs/wire/relay.md`).
+    """Seals and signs the messages between members and hubs (`docs/internals/wire/relay.md`).
 
     The content starts with the sender's uuid, which is derived from the signing key (`make_id`). A member therefore
     cannot impersonate another, even though all of them know the secret.
@@ -113,7 +113,7 @@ def is_sealed_announcement(datagram: bytes) -> bool:
 
 
 class AnnouncementSealer(_Sealer):
-    """Seals the announcements of one mesh (`docs/wire/announcement.md`).
+    """Seals the announcements of one mesh (`docs/internals/wire/announcement.md`).
 
     Before sealing, the body is prefixed with its length and padded with zeros to a multiple of 256 bytes, so that the
     size reveals next to nothing about names and groups.
@@ -148,7 +148,7 @@ SEALED_BEACON_SIZE: Final = SEAL_OVERHEAD + BEACON_SIZE
 
 
 class BeaconSealer(_Sealer):
-    """Seals the fixed-size beacons of one mesh (`docs/wire/protected-mesh.md`)."""
+    """Seals the fixed-size beacons of one mesh (`docs/internals/wire/protected-mesh.md`)."""
 
     def __init__(self, secret: Secret, mesh: str, random: RandomBytes = os.urandom) -> None:
         super().__init__(BEACON_MAGIC, KeysInUse(secret, "beacon", mesh), random)

@@ -1,4 +1,4 @@
-"""Passphrase-protected secrets: Argon2id derives the key and XChaCha20-Poly1305 encrypts (`docs/wire/key-files.md`).
+"""Passphrase-protected secrets: Argon2id and XChaCha20-Poly1305 (`docs/internals/wire/key-files.md`).
 
 ::
 

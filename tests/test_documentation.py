@@ -80,7 +80,7 @@ def test_covey_names_exist() -> None:
 def test_commands_and_their_options_exist() -> None:
     wrong, count = [], 0
     for page, text in PAGES.items():
-        # In docs/wire, the labels of keys and signatures also begin with "covey".
+        # In docs/internals/wire, the labels of keys and signatures also begin with "covey".
         lines = [] if "wire" in page.parts else _INLINE_COMMAND.findall(text)
         for _, code in _CODE.findall(text):
             lines += _COMMAND.findall(code)

@@ -157,7 +157,7 @@ def programs_of(page: str) -> list[str]:
 @pytest.mark.lan
 async def test_the_documented_multicast_programs_run(lan: LanFactory) -> None:
     subscribe, publish, radio, *_ = programs_of("sockets/multicast.md")
-    (statistics,) = programs_of("wire/pgm.md")
+    (statistics,) = programs_of("internals/wire/pgm.md")
     hosts = lan(hosts=2).hosts
     subscribers = [await host.start([sys.executable, "-c", LINE_BY_LINE + subscribe]) for host in hosts]
     await hosts[0].start([sys.executable, "-c", publish.replace("range(20, 30)", "range(20, 99)")])

@@ -1,8 +1,8 @@
 """A multicast link with encryption: packs and seals outgoing messages, opens and unpacks incoming ones.
 
 It sits between a pipe and the link of any multicast transport. To that link it passes ordinary messages for the group
-with an empty name, whose body is a record (`docs/wire/sealed-multicast.md`). Retransmitted packets are therefore
-byte-identical, and the transports need no encryption code.
+with an empty name, whose body is a record (`docs/internals/wire/sealed-multicast.md`). Retransmitted packets are
+therefore byte-identical, and the transports need no encryption code.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ message cannot be retried.
 
 It reads and writes the socket itself instead of through an asyncio transport: all connections of a thread share one
 receive buffer, large bodies go to `sendmsg` uncopied, and messages that the kernel has not accepted can be counted
-(`docs/decisions.md`).
+(`docs/internals/decisions.md`).
 """
 
 from __future__ import annotations

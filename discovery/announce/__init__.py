@@ -1,1 +1,1 @@
-"""Announcements: how covey nodes on one link find each other without a connection (`docs/wire/announcement.md`)."""
+"""How covey nodes on one link find each other without a connection (`docs/internals/wire/announcement.md`)."""

@@ -1,6 +1,7 @@
 """The announcer for members with long-term keys, which reveal their identity only to other members.
 
-"Members with long-term keys" in `docs/wire/announcement.md` describes the exchange, and the brief advertisement.
+"Members with long-term keys" in `docs/internals/wire/announcement.md` describes the exchange, and the brief
+advertisement.
 """
 
 from __future__ import annotations

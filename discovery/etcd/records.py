@@ -1,4 +1,4 @@
-"""Records of nodes in the store, open or sealed (`docs/wire/etcd.md`).
+"""Records of nodes in the store, open or sealed (`docs/internals/wire/etcd.md`).
 
 Open:   `/covey/1/open/MESH/UUID`, value `{"uuid": "HEX", "endpoint": "tcp://10.0.0.1:49152"}`; the endpoint of
         a node that says goodbye is null.

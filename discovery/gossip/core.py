@@ -7,7 +7,7 @@ with the remaining TTL. Only the owner ever extends a TTL, and a hub forwards a 
 extended, and ignores a value that was just replaced, so tuples cannot circulate forever in a ring of hubs.
 
 Forwarding every refresh to every client would make a hub's traffic quadratic. Clients therefore state their interest,
-and let the tuples expire whose refreshes they do not need ("Refreshes" in `docs/wire/gossip.md`).
+and let the tuples expire whose refreshes they do not need ("Refreshes" in `docs/internals/wire/gossip.md`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Gossip messages and their tuples (`docs/wire/gossip.md`). Source: czmq, zgossip_msg.bnf; INTEREST is covey's own."""
+"""Gossip messages and their tuples (`docs/internals/wire/gossip.md`).
+
+Source: czmq, zgossip_msg.bnf; INTEREST is covey's own.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Forwards announcements between members over their gossip connections to a hub (`docs/wire/relay.md`).
+"""Forwards announcements between members over their gossip connections to a hub (`docs/internals/wire/relay.md`).
 
 Members that cannot connect directly meet and ping each other this way, so they need a relayed connection only when
 they have messages to exchange. The datagrams are sealed end to end. Nothing here does I/O.

@@ -1,4 +1,4 @@
-"""Asks a mailbox whether it belongs to a given node (IDENTIFY in `docs/wire/relay.md`).
+"""Asks a mailbox whether it belongs to a given node (IDENTIFY in `docs/internals/wire/relay.md`).
 
 An open port proves no identity. Another node may have taken it over, or have the same private address and port.
 Nor does it prove that the path carries full packets, which a padded query does.

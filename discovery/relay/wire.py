@@ -1,4 +1,4 @@
-"""The relay protocol, by which members that cannot connect talk through a common hub (`docs/wire/relay.md`).
+"""The relay protocol, by which members that cannot connect talk through a common hub (`docs/internals/wire/relay.md`).
 
 Requests (WAIT, CALL and INVITE) end with their kind and the hub's nonce, so that they cannot be replayed as another
 kind or at another hub. No content of one kind is valid as another.

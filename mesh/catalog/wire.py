@@ -1,4 +1,4 @@
-"""Encodes an offered port as a service name, and the details that go with it (`docs/wire/services.md`).
+"""Encodes an offered port as a service name, and the details that go with it (`docs/internals/wire/services.md`).
 
 ::
 

@@ -1,8 +1,8 @@
 """Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins.
 
 A dial-back by datagram needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side
-can connect, a hub must relay (`docs/wire/relay.md`). On a link that the routes miss (`discovery/link_local.py`), both
-ends of a dial-back are bound to their interfaces.
+can connect, a hub must relay (`docs/internals/wire/relay.md`). On a link that the routes miss
+(`discovery/link_local.py`), both ends of a dial-back are bound to their interfaces.
 """
 
 from __future__ import annotations

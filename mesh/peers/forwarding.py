@@ -34,8 +34,8 @@ _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub. With less, a router that drops connections
 would make live peers exit. A dead peer that no hub reports stays this much longer."""
 _RESTART_TIME = 17.5
-"""Seconds for which peers outlast their hub's process: the 15 that `docs/wire/failure-detection.md` allows for its
-restart, and some to reconnect."""
+"""Seconds for which peers outlast their hub's process: the 15 that `docs/internals/wire/failure-detection.md` allows
+for its restart, and some to reconnect."""
 _JUST_HEARD = 2.5
 """If a hub was heard within this many seconds of the end of its connection, its process has ended and may restart. A
 connection takes longer to time out. A peer that is still heard this long after that end has another path."""

@@ -1,5 +1,6 @@
-"""Finds the members that no seed reports, because they or this node cannot reach one (`docs/wire/announcement.md`).
+"""Finds the members that no seed reports, because they or this node cannot reach one.
 
+`docs/internals/wire/announcement.md` specifies the exchange.
 A query has a Bloom filter of the nodes that its sender knows. The receiver sends it a member hint for each other peer,
 and tells those about the sender, because NAT may let only one side make contact. A hint is treated like a gossip tuple.
 """

@@ -1,8 +1,8 @@
 """Publish/subscribe between the nodes of a mesh, without a broker.
 
 A subscription gets the messages of a publisher in order and at most once. Each lost message is counted, or else a
-warning says that some may be missing. "Inside topics" in `docs/architecture.md` follows a message through the code, and
-`docs/wire/topics.md` specifies the protocol.
+warning says that some may be missing. "Inside topics" in `docs/internals/architecture.md` follows a message through the
+code, and `docs/internals/wire/topics.md` specifies the protocol.
 
 | part | holds |
 | --- | --- |

@@ -1,8 +1,8 @@
 """Message attributes (all metadata besides the value), and their codec.
 
-Two flags in the encoding byte announce them, and the encoded properties precede the data (`docs/wire/topics.md`).
-Properties and data together are called *content* here. Batches, kept values and keepers' files treat
-content as opaque. Most messages have no flags, and their content is their data.
+Two flags in the encoding byte announce them, and the encoded properties precede the data
+(`docs/internals/wire/topics.md`). Properties and data together are called *content* here. Batches, kept values and
+keepers' files treat content as opaque. Most messages have no flags, and their content is their data.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Limits, and the frames that begin with a byte for their kind. `docs/wire/topics.md` specifies them.
+"""Limits, and the frames that begin with a byte for their kind. `docs/internals/wire/topics.md` specifies them.
 
 The frames that deliver messages are in `log/frames.py`.
 

@@ -1,4 +1,4 @@
-"""Encodes and decodes arrays as MessagePack extensions (`docs/wire/topics.md`).
+"""Encodes and decodes arrays as MessagePack extensions (`docs/internals/wire/topics.md`).
 
 The extension of type 1 has the dtype, the shape and the elements. Arrays of structures have the type 2.
 """

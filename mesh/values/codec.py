@@ -1,4 +1,4 @@
-"""Encodes and decodes published values (`docs/wire/topics.md`).
+"""Encodes and decodes published values (`docs/internals/wire/topics.md`).
 
 Bytes and text are sent unchanged, other values as MessagePack. `arrays.py`, `models.py` and `model_dumps.py` convert
 the values that msgspec does not know.

@@ -25,7 +25,7 @@ Every message is a first frame and, for WHISPER and SHOUT, content frames::
     dictionary  count u32,  (string, longstr) ...
 
 Integers are in network byte order. Trailing bytes are ignored, as in Zyre, which lets covey append the fields of
-`docs/wire/zre.md`. Sources: RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
+`docs/internals/wire/zre.md`. Sources: RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
 """
 
 from __future__ import annotations

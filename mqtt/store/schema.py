@@ -1,4 +1,4 @@
-"""The tables of a broker's file, and the migration of earlier versions (`docs/wire/mqtt-brokers.md`)."""
+"""The tables of a broker's file, and the migration of earlier versions (`docs/internals/wire/mqtt-brokers.md`)."""
 
 from __future__ import annotations
 

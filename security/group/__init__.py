@@ -1,4 +1,4 @@
-"""Sealed multicast: every sender of a group has its own keys (`docs/wire/sealed-multicast.md`)."""
+"""Sealed multicast: every sender of a group has its own keys (`docs/internals/wire/sealed-multicast.md`)."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""NOISE: covey's own mechanism, based on the Noise Protocol Framework (revision 34); see `docs/wire/noise.md`."""
+"""NOISE: covey's own mechanism, based on the Noise Protocol Framework (revision 34).
+
+`docs/internals/wire/noise.md` specifies it.
+"""

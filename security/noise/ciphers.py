@@ -1,4 +1,4 @@
-"""Ciphers and hash functions of Noise (sections 4 and 12), and NOISE's size constants (`docs/wire/noise.md`)."""
+"""Ciphers and hash functions of Noise (sections 4 and 12), and NOISE's sizes (`docs/internals/wire/noise.md`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Both ends of a NOISE connection: the handshake, and sealed traffic once it is complete (`docs/wire/noise.md`)."""
+"""Both ends of a NOISE connection: the handshake, and then sealed traffic (`docs/internals/wire/noise.md`)."""
 
 from __future__ import annotations
 

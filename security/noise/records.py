@@ -1,4 +1,4 @@
-"""The record layer, which seals everything in one flush together (`docs/wire/noise.md`, section "Records").
+"""The record layer, which seals everything in one flush together (`docs/internals/wire/noise.md`, section "Records").
 
 ::
 

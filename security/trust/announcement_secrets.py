@@ -7,7 +7,7 @@
 Only the authority can compute later secrets, but every member can compute earlier ones. So a new member can decrypt the
 announcements of one that was offline for years, while a revoked member cannot decrypt those of any member that has the
 new list. The nonce of a datagram carries the number of its secret's list, masked so that outsiders cannot read it
-(`docs/wire/protected-mesh.md`)::
+(`docs/internals/wire/protected-mesh.md`)::
 
     0              2               24
     | number XOR m | random bytes |      m = BLAKE2s(random bytes, key of the first secret), 2 bytes

@@ -1,4 +1,4 @@
-"""Documents that an authority signs: certificates, revocation lists and key rotations (`docs/wire/certificate.md`).
+"""An authority's certificates, revocation lists and key rotations (`docs/internals/wire/certificate.md`).
 
 ::
 

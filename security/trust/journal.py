@@ -6,7 +6,7 @@
 
 A command writes its line first and then changes the other files. So the next command can complete an interrupted one
 from its line. Without the authority's key, nobody can change, remove or insert a line undetected. Lines missing at the
-end are detected if the other files have later changes (`docs/wire/key-files.md`).
+end are detected if the other files have later changes (`docs/internals/wire/key-files.md`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The join request of a new member, and the membership that the authority's owner returns (`docs/wire/certificate.md`).
+"""A new member's join request, and the membership that answers it (`docs/internals/wire/certificate.md`).
 
 ::
 

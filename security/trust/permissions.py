@@ -1,4 +1,4 @@
-"""The permissions in a member's certificate (`docs/wire/certificate.md`)."""
+"""The permissions in a member's certificate (`docs/internals/wire/certificate.md`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Authenticated announcements that only members can read (`docs/wire/protected-mesh.md`).
+"""Authenticated announcements that only members can read (`docs/internals/wire/protected-mesh.md`).
 
 ::
 
@@ -12,7 +12,7 @@ empty for datagrams). The signature is Ed25519, over the location's length, the 
 It is checked last, so a forged datagram costs one lookup and one decryption.
 
 Members with long-term keys send a brief announcement to all, and a full one to each member
-(`docs/wire/announcement.md`)::
+(`docs/internals/wire/announcement.md`)::
 
     to all       "CVA" 03 | nonce (24) | ciphertext of: key id (8) signature (64) body                       | tag (16)
     to one       "CVA" 04 | nonce (24) | ciphertext of: sender's public key (32) box (16 + 256 k)            | tag (16)

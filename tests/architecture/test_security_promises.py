@@ -1,4 +1,4 @@
-"""Every promise of docs/promises.md is defended by a test that exists."""
+"""Every promise of docs/internals/promises.md is defended by a test that exists."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from tests.architecture.tree import ROOT
 
-GUIDE = ROOT / "docs" / "promises.md"
+GUIDE = ROOT / "docs" / "internals" / "promises.md"
 _NAMED = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 
 

@@ -1,6 +1,6 @@
 """Receivers enforce the permissions of a member that ignores its own certificate.
 
-Requests that other files test are listed in `docs/promises.md`.
+Requests that other files test are listed in `docs/internals/promises.md`.
 """
 
 from __future__ import annotations

@@ -31,8 +31,9 @@ _UNUSED = """
     aiohttp numpy pydantic rich sqlite3
 """
 _SUBSCRIBING = """
-    covey.mesh.topics.inbox covey.mesh.topics.state.ledger covey.mesh.topics.log.reader covey.mesh.topics.state.stored_frames
-    covey.mesh.topics.subscribing.connection covey.mesh.topics.subscribing.progress
+    covey.mesh.topics.inbox covey.mesh.topics.state.ledger covey.mesh.topics.log.reader
+    covey.mesh.topics.state.stored_frames covey.mesh.topics.subscribing.connection
+    covey.mesh.topics.subscribing.progress
 """
 _CALLING = "covey.mesh.services"
 _CONNECTED_NODE = """

@@ -1,4 +1,4 @@
-"""The encrypted connection between an inviting and a joining machine (`docs/wire/joining.md`)."""
+"""The encrypted connection between an inviting and a joining machine (`docs/internals/wire/joining.md`)."""
 
 from __future__ import annotations
 

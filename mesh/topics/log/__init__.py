@@ -10,7 +10,8 @@ addition, the messages of each topic have *numbers*, from 1 on, which show how m
 4. Only `Reader` counts a subscription's losses, by subtracting numbers.
 
 A *forget notice* is the row that `Node.forget` leaves among the messages. It has no number, so no gap would reveal its
-loss, and rule 3 therefore spares it. It differs from a *deletion* (`state/current.py`), which is an ordinary kept message.
+loss, and rule 3 therefore spares it. It differs from a *deletion* (`state/current.py`), which is an ordinary kept
+message.
 
 | module | holds |
 | --- | --- |

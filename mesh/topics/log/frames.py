@@ -1,4 +1,4 @@
-"""The frames that nodes exchange if both send `CURSORS_PROPERTY`. `docs/wire/topics.md` specifies them.
+"""The frames that nodes exchange if both send `CURSORS_PROPERTY`. `docs/internals/wire/topics.md` specifies them.
 
 Each is a MessagePack array that begins with its tag. Its first byte is therefore at least 0x90, which tells it from the
 frames of keepers, traffic reports and interests.
@@ -188,7 +188,7 @@ class Memory(Frame, tag=11):
     descriptor: Number
 
 
-# -- for a multicast feed, which carries `Data` frames; see `docs/wire/multicast-topics.md`
+# -- for a multicast feed, which carries `Data` frames; see `docs/internals/wire/multicast-topics.md`
 
 
 class Join(Frame, tag=12):

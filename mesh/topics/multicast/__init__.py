@@ -1,4 +1,4 @@
-"""Sends a busy topic once to all its subscribers on a link. `docs/wire/multicast-topics.md` specifies the protocol.
+"""Sends a busy topic once to all its subscribers on a link (`docs/internals/wire/multicast-topics.md`).
 
 A *feed* is a stream of numbered datagrams from one publisher to subscriptions that match the same topics, its
 *receivers*. It carries the same `Data` frames as a connection, cut into *records*. Each receiver keeps its connection,

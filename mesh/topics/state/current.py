@@ -6,7 +6,7 @@ future shows that a clock was set back, and ranks lowest. So does a value whose 
 were found dead at the same time are ordered by when they set their last words, and nodes that have exited at the same
 time by their own clocks.
 
-`docs/wire/ordering.md` gives the reasons, and says how keepers and brokers apply the rule.
+`docs/internals/wire/ordering.md` gives the reasons, and says how keepers and brokers apply the rule.
 """
 
 from __future__ import annotations

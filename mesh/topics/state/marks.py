@@ -1,7 +1,7 @@
 """Reads and sets the marks that say what kind of state a message is, for the rule in `current.py`.
 
-The marks are reserved properties, so that they pass unchanged through replays and keepers. `docs/wire/topics.md` lists
-their formats.
+The marks are reserved properties, so that they pass unchanged through replays and keepers.
+`docs/internals/wire/topics.md` lists their formats.
 """
 
 from __future__ import annotations

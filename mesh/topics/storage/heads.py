@@ -1,7 +1,8 @@
 """Records which messages of a keeper's file are current.
 
 A message is compared with its topic's current value once, when it arrives, and the table `heads` has the result.
-Dates are compared again only when a topic's current value is forgotten. `state/current.py` has the rule for every decision.
+Dates are compared again only when a topic's current value is forgotten. `state/current.py` has the rule for every
+decision.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The SQLite file of a keeper: its format (`docs/wire/keeper-file.md`), and how it is opened."""
+"""The SQLite file of a keeper: its format (`docs/internals/wire/keeper-file.md`), and how it is opened."""
 
 from __future__ import annotations
 

@@ -165,7 +165,7 @@ def test_a_key_used_past_its_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_aegis_starts_with_its_own_key() -> None:
-    """As `docs/wire/noise.md` says, put together from PyNaCl's and cryptography's own functions."""
+    """As `docs/internals/wire/noise.md` says, put together from PyNaCl's and cryptography's own functions."""
     nonce = bytes(4) + MAX_NONCE.to_bytes(8, "big")
     key = AESGCM(KEY).encrypt(nonce, bytes(32), b"")[:16]
     sealed = crypto_aead_aegis128l_encrypt(b"some text", None, bytes(16), key)

@@ -1,5 +1,5 @@
 // Reads topics of a covey node as a program in JavaScript would: `node topics.js MODULES ENDPOINT COUNT` prints so many
-// messages, one JSON object a line. docs/wire/topics.md describes the values. `again` is the value as JavaScript encodes it.
+// messages, one JSON object a line. docs/internals/wire/topics.md describes the values. `again` is the value as JavaScript encodes it.
 "use strict"
 
 const path = require("path")
