@@ -610,7 +610,7 @@ class StateScenario:
 
         # Keepers that disagree in an accepted way cannot stand in for each other.
         for keeper in () if self._disputes else self._running("keeper")[:1]:
-            self._timeline.note(f"FAULT {keeper.host.name} is paused")
+            self._timeline.note(f"{keeper.host.name} is paused during a read")
             keeper.process.stop()
             with suppress(IncompleteResult):
                 if missing := before.keys() - await reader.run(read()):

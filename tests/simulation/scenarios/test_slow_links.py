@@ -76,7 +76,7 @@ class Site:
 
     async def run_pub(self):
         async def messages():
-            yield b"21.5"
+            yield [b"21.5"]
 
         async def command():
             return await pub.publish(covey.Node("sensor", **self.options), "reading", messages(), wait=2.0)

@@ -137,10 +137,10 @@ async def test_pub_fails_if_one_of_two_subscribers_dies_between_its_lines(world,
     may_continue = asyncio.Event()
 
     async def lines():
-        yield b"first"
+        yield [b"first"]
         await may_continue.wait()
         for _ in range(lines_after):
-            yield b"later"
+            yield [b"later"]
 
     node = uploader.call(covey.Node, "uploader", discover="beacon")
     publishing = uploader.run(pub.publish(node, "logs/1", lines(), 2))
