@@ -432,7 +432,9 @@ class Connections:
 
     def refuse_peers(self, is_meant: Callable[[PeerProperties], bool], reason: str) -> int:
         """Disconnect the peers that `is_meant` selects and drop their queued messages; return the peer count."""
-        selected = [pipe for pipe in self.pipes if pipe.properties is not None and is_meant(pipe.properties)]
+        # A pipe that is reconnecting still has its former peer's properties. Refusing it would start a second dial.
+        settled = [pipe for pipe in self.pipes if pipe.link is not None or pipe not in self.dialers]
+        selected = [pipe for pipe in settled if pipe.properties is not None and is_meant(pipe.properties)]
         for pipe in selected:
             if isinstance(pipe.link, StreamLink):
                 pipe.link.reset_on_close()  # The kernel's queue is dropped too.
