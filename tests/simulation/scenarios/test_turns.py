@@ -162,18 +162,25 @@ async def test_an_alarm_passes_a_backlog_or_catch_up_that_precedes_its_subscript
     assert (len(frames.messages), frames.is_in_order()) == (60, True)
 
 
+@pytest.mark.parametrize("phase", [0, 0.013])
 @simulated
-async def test_a_subscriber_that_blocks_its_event_loop_still_gets_much_of_the_link(world):
+async def test_a_subscriber_that_blocks_its_event_loop_still_gets_most_of_the_link(world, phase):
     robot, station = await start_nodes(world)
     _, frames = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+
+    async def stall(rounds):
+        for seconds in (0.05, 0.2, 0.1, 0.15) * rounds:
+            station.block(seconds)
+            await asyncio.sleep(seconds + 0.002)
+
     await asyncio.sleep(0.5)
-    began = world.now
     robot.run(film(robot.node))
-    for seconds in (0.05, 0.2, 0.1, 0.15) * 8:
-        station.block(seconds)
-        await asyncio.sleep(seconds + 0.002)
-    # The share depends on where the stalls fall among the frames, and ranges up to twice this.
-    assert frames.size > 0.4 * RATE * (world.now - began)
+    await asyncio.sleep(phase)
+    await stall(8)  # How soon the window grows depends on where the stalls fall among the frames.
+    began = world.now
+    received = frames.size
+    await stall(16)
+    assert frames.size - received > 0.7 * RATE * (world.now - began)
 
 
 @pytest.mark.parametrize(("rate", "frames"), [(1e8, 1), (RATE, 10)])
