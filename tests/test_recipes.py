@@ -32,7 +32,9 @@ def test_the_page_shows_every_recipe_as_it_is():
     sources = [path.read_text(encoding="utf-8") for path in EXAMPLES.glob("*.py")]
     recipes = {source.partition('"""\n\n')[2] for source in sources if "docs/recipes.md" in source}
     assert recipes
-    assert set(re.findall(r"```python\n(.*?)```", page, re.S)) == recipes
+    # The upload has no file. `test_printed_programs.py` runs its two fragments.
+    programs = re.findall(r"```python\n((?:import|from) .*?)```", page, re.S)
+    assert set(programs) == recipes
 
 
 @pytest.fixture
@@ -338,3 +340,30 @@ async def test_a_standby_takes_over_and_is_active_too_in_a_partition(lan, secret
     first.send_signal(signal.SIGTERM)
     assert await second.readline() == "active"
     assert (await first.finish()).output == ""  # It was active all the time.
+
+
+@pytest.mark.lan
+async def test_a_controller_reloads_its_state_after_a_partition_and_when_it_takes_over(
+    lan, secret_file, tmp_path
+):
+    one, two = lan(hosts=2).hosts
+    variables = {"COVEY_SECRET_FILE": secret_file}
+    standby = [sys.executable, str(EXAMPLES / "standby.py")]
+    command = [sys.executable, "-m", "covey"]
+
+    async def finish(job):
+        await two.run([*command, "pub", job, "true", "--retain", "--wait", "60"], env=variables)
+
+    await two.start([*command, "keep", "done/", "--store", str(tmp_path / "done.db")], env=variables)
+    first = await one.start([*standby, "controller-1"], env=variables)
+    assert await first.readline() == "active"
+    second = await two.start([*standby, "controller-2"], env=variables)
+    await second.read_until("standby")
+    await finish("done/1")
+
+    one.cut()
+    assert [await second.readline(), await second.readline()] == ["skipping done/1", "active"]
+    await finish("done/2")
+    one.heal()
+    await first.read_until("skipping done/2")
+    await second.read_until("standby")

@@ -31,8 +31,8 @@ def block_with(page, text):
     return block
 
 
-UPLOADER = block_with("topics.md", 'Node("uploader")')
-COLLECTOR = block_with("topics.md", 'Node("collector")')
+UPLOADER = block_with("recipes.md", 'Node("uploader")')
+COLLECTOR = block_with("recipes.md", "wait_until_stored")
 CONSUMER = block_with("recipes.md", "OVERLAP =").partition("if len(sys.argv)")[0]
 
 
@@ -138,8 +138,8 @@ class Office:
         self.house = House(world, folder)
         self.path = folder / "readings.db"
         self.recipe = {}
-        # Simulated hosts have no environment of their own, and `House` keeps other topics.
-        exec(CONSUMER.replace(".from_environment", "").replace('"temp/"', '"house/"'), self.recipe)
+        # `House` keeps other topics.
+        exec(CONSUMER.replace('"temp/"', '"house/"'), self.recipe)
 
     async def start_consumer(self):
         process = self.house.host("office").process()
