@@ -96,16 +96,12 @@ async def test_the_work_queue_sends_to_both_workers_and_gets_every_result(tmp_pa
 
 
 @pytest.mark.lan
-async def test_the_documented_sealed_group_programs_run(lan: LanFactory, tmp_path: Path) -> None:
+async def test_the_documented_sealed_group_programs_run(lan: LanFactory) -> None:
     speak, hear = programs_of("sockets/multicast.md")[-2:]
-    secret = tmp_path / "lab.secret"
-    covey.Secret.generate().save(secret)
     speaker, *hearers = lan(hosts=3).hosts
-    await speaker.start([sys.executable, "-c", speak.replace("lab.secret", str(secret))])
+    await speaker.start([sys.executable, "-c", speak])
     for host in hearers:
-        program = await host.start(
-            [sys.executable, "-c", LINE_BY_LINE + hear.replace("lab.secret", str(secret))]
-        )
+        program = await host.start([sys.executable, "-c", LINE_BY_LINE + hear])
         assert await program.readline() == "sunny"
 
 
