@@ -63,6 +63,11 @@ class Mailbox(Router):
         """Whether a peer is connected to this socket."""
         return routing_id in self._routes
 
+    def has_unread(self, routing_id: bytes) -> bool:
+        """Whether messages of a peer are queued. They outlast its connection."""
+        has_inbox = any(pipe.identity == routing_id for pipe in self._readable)
+        return has_inbox or any(frames[0] == routing_id for frames in self._ready)
+
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Return the messages that the reader has not intercepted."""
         received = super().pipe_received(pipe, messages)

@@ -180,6 +180,10 @@ class ZreIo:
         """Whether a node has a connection to this node's mailbox."""
         return self._listener.router.has_connection(IDENTITY_PREFIX + uuid.bytes)
 
+    def has_unread(self, uuid: UUID) -> bool:
+        """Whether messages of a node wait in this node's mailbox."""
+        return self._listener.router.has_unread(IDENTITY_PREFIX + uuid.bytes)
+
     def _silent_for(self, uuid: UUID) -> float:
         record = self._table.records.get(uuid)
         return inf if record is None else self._driver.clock() - record.health.heard_at

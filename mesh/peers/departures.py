@@ -232,7 +232,7 @@ class Departures:
         """Take the next step in verifying a goodbye."""
         leaving = record.leaving
         if now >= leaving.confirm_at:
-            if self._may_retransmit(record, now):
+            if self._awaits_last_messages(record, now):
                 leaving.confirm_at = now + self._timings.last_messages
                 return
             if not leaving.has_open_port:
@@ -247,14 +247,22 @@ class Departures:
     def _confirm(self, record: PeerRecord, now: float) -> None:
         self.left(record.uuid, now, record.leaving.reason)
 
-    def _may_retransmit(self, record: PeerRecord, now: float) -> bool:
-        """Whether the last messages of a peer that has said goodbye may still arrive on its open connection."""
+    def _awaits_last_messages(self, record: PeerRecord, now: float) -> bool:
+        """Whether the last messages of a peer that has said goodbye are unread, or may still arrive."""
         if not record.is_connected:
             return False
         if not record.speaks_covey:
             return False  # A plain ZRE node sends no GOODBYE to wait for.
-        is_recent = now < record.leaving.said_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
-        return is_recent and self._detector.host.has_incoming(record.uuid)
+        return self.expects_messages(record, record.leaving.said_at, now)
+
+    def expects_messages(self, record: PeerRecord, ended_at: float, now: float) -> bool:
+        """Whether messages of a peer that has ended wait for this busy node, or keep coming on an open connection."""
+        host = self._detector.host
+        if host.has_unread(record.uuid):
+            return True
+        last_sign_at = max(ended_at, record.session.received_at)
+        is_recent = now < last_sign_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
+        return is_recent and host.has_incoming(record.uuid)
 
     def paused(self, record: PeerRecord, seconds: float, now: float) -> None:
         """Give a peer more time to refute its goodbye, unless that was read only after this process's pause."""

@@ -33,7 +33,6 @@ from math import inf
 from typing import Protocol
 from uuid import UUID
 
-from covey import timeouts
 from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.logs import get_logger
@@ -560,13 +559,12 @@ class FailureDetector:
         self._plan_by(record, silence.deadline)
 
     def _remove_closed(self, record: PeerRecord, now: float) -> None:
-        """Remove a peer whose port is closed, unless its kernel may be retransmitting its last messages and GOODBYE."""
+        """Remove a peer whose port is closed, unless its last messages and GOODBYE may yet be read."""
         silence = record.silence
         last_sign_at = silence.broken_at
         if record.is_broken:
             last_sign_at = max(last_sign_at, record.health.heard_at)
-        is_recent = now < last_sign_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
-        if is_recent and self.host.has_incoming(record.uuid):
+        if self._peers.departures.expects_messages(record, last_sign_at, now):
             silence.deadline = now + _CLOSING_POLL
             self._plan_by(record, silence.deadline)
         else:

@@ -70,6 +70,10 @@ class MembershipHost:
         """Whether a node has a connection to this node's mailbox."""
         return False
 
+    def has_unread(self, uuid: UUID) -> bool:
+        """Whether messages of a node wait in this node's mailbox, even if its connection has ended."""
+        return False
+
     def check_connection(self, record: PeerRecord) -> None:
         """Send PING over a peer's connection, and replace that unless it is answered."""
 

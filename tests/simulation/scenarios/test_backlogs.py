@@ -90,6 +90,24 @@ async def test_the_wait_outlasts_a_busy_receiver_and_a_broken_connection(world, 
     assert len(received) == 100
 
 
+@pytest.mark.parametrize(("count", "size", "seconds"), [(2500, 200, 0.002), (2500, 200, 0.02)])
+@pytest.mark.parametrize("way", ["whisper", "shout"])
+@simulated
+async def test_a_busy_receiver_reads_all_that_a_departed_sender_has_sent(world, way, count, size, seconds):
+    camera, desk, received = await start(world, 100_000_000)
+
+    async def work():
+        async for event in desk.node.events():
+            if isinstance(event, covey.Whisper | covey.Shout):
+                desk.block(seconds)
+
+    desk.run(work())
+    await send_and_leave(camera, desk, way, count, size)
+    await asyncio.sleep(count * seconds + 5)
+    assert len(received) == count
+    assert not desk.node.peers()
+
+
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("is_uplink_slow", [True, False])
 @simulated
