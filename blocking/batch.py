@@ -1,7 +1,7 @@
 """Collects the messages of a burst on one socket, so that they share the loop's lock and their system calls.
 
 A burst is batched once it is long. A publisher's burst is also batched from its second message on, if earlier ones let
-`bursts.py` predict its length.
+`bursts.py` predict its length, and otherwise once it has taken many writes.
 
 A batch is *open* while messages may join it without the lock. It is written, and thereby closed:
 
@@ -45,8 +45,8 @@ _MIN_ASYNC_BURST_LENGTH: Final = 32
 """The same for `zmq.asyncio`, whose event loop writes the batch as soon as the program waits for anything."""
 _MIN_SAVED_WRITES: Final = 16
 """A predicted burst is batched only if that saves this many writes, which cost as much as the batch's timer."""
-_MAX_SINGLE_WRITES: Final = 64
-"""A publisher's burst that was not predicted is batched once it has taken this many writes, one for each subscriber."""
+_MAX_SINGLE_WRITES: Final = 32
+"""The writes that a publisher's unpredicted messages may take, one for each subscriber, before the rest is batched."""
 _MAX_BURST_LENGTH: Final = 8 * _MIN_BURST_LENGTH
 """The count stops here. Each gap halves it, so a burst survives a few gaps that the scheduler causes."""
 _WAIT_PER_MESSAGE: Final = 0.0005
@@ -159,7 +159,7 @@ class Burst(list[Any]):
                 return False  # This may be a single message.
         remaining = predictor.remaining - len(self)
         if remaining <= 0:
-            return is_long or predictor.length * len(self._target.socket.pipes) > _MAX_SINGLE_WRITES
+            return is_long or predictor.surplus * len(self._target.socket.pipes) > _MAX_SINGLE_WRITES
         if not self.limit:
             saved_writes = (remaining - 1) * max(1, len(self._target.socket.pipes))
             return remaining > 1 and (is_long or saved_writes >= _MIN_SAVED_WRITES)

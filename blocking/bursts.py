@@ -32,9 +32,11 @@ class BurstPredictor:
         self._predicted = 0
 
     @property
-    def length(self) -> int:
-        """The calls of this burst so far."""
-        return self._length
+    def surplus(self) -> int:
+        """The calls of this burst that were not predicted; 0 as long as it is short, and so were the recent ones."""
+        if self._length < _MIN_PREDICTED and max(self._lengths) < _MIN_PREDICTED:
+            return 0
+        return self._length - self._predicted
 
     @property
     def remaining(self) -> int:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 
@@ -262,6 +263,59 @@ def test_regular_bursts_arrive_in_order(publisher, cycles, monkeypatch):
         cycles.held_in(sender, length)
     monkeypatch.undo()
     assert [int(receiver.recv(timeout=60)) for _ in range(cycles.sent)] == [*range(cycles.sent)]
+
+
+@pytest.fixture
+def subscribed():
+    """A function that returns a PUB and so many subscribers."""
+    with ExitStack() as stack:
+
+        def subscribed(count):
+            sender = stack.enter_context(covey.Pub())
+            endpoint = sender.bind("tcp://127.0.0.1:*")
+            receivers = [stack.enter_context(covey.Sub()) for _ in range(count)]
+            for receiver in receivers:
+                receiver.subscribe("")
+                receiver.connect(endpoint)
+            sender.wait_subscribed(count=count, timeout=60)
+            return sender, receivers
+
+        yield subscribed
+
+
+@pytest.mark.parametrize(("subscribers", "sent_at_once"), [(1, 33), (4, 9), (20, 8)])
+def test_an_unpredicted_burst_is_batched_after_some_writes_and_arrives_without_a_further_call(
+    subscribed, cycles, monkeypatch, subscribers, sent_at_once
+):
+    sender, receivers = subscribed(subscribers)
+    held = cycles.held_in(sender, 100)
+    assert not any(held[:sent_at_once])
+    assert held[-1] > 40  # Other work of the event loop may write the first ones.
+    monkeypatch.undo()
+    for receiver in receivers:
+        assert [int(receiver.recv(timeout=60)) for _ in range(100)] == [*range(100)]
+
+
+def test_a_publisher_that_sends_only_a_few_messages_at_a_time_holds_none(subscribed, cycles):
+    sender, _ = subscribed(40)
+    for length in [2, 7, 3, 1, 7, 7, 7, 7, 7, 7]:
+        assert not any(cycles.held_in(sender, length))
+
+
+def test_a_single_message_between_unpredicted_bursts_leaves_at_once(subscribed, cycles):
+    sender, _ = subscribed(40)
+    for length in [100, 3, 50, 2]:
+        assert any(cycles.held_in(sender, length))
+        sender._fast.batch.send()  # The timer would do that during the pause.
+        assert cycles.held_in(sender, 1) == [0]
+
+
+def test_a_burst_that_is_slightly_longer_than_usual_has_no_late_end(subscribed, cycles):
+    sender, _ = subscribed(4)
+    for _ in range(6):
+        cycles.held_in(sender, 40)
+        sender._fast.batch.send()
+    assert not any(cycles.held_in(sender, 45)[39:])
 
 
 def test_a_slow_stream_that_follows_regular_bursts_is_soon_sent_at_once(cycles):
