@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from covey.errors import InvalidValue
-from covey.mesh.values.codec import Encoding
+from covey.mesh.values.codec import MSGPACK
 from covey.mesh.values.json_values import to_builtins
 
 from .advice import printable
@@ -64,7 +64,7 @@ def _timestamp(sent: float) -> str:
 
 def value_text(message: TopicMessage) -> str:
     """Return a message's value as one readable line."""
-    if message.encoding == Encoding.MSGPACK:
+    if message.encoding == MSGPACK:
         value, is_value = _json_value(message)
         if is_value:
             return printable(_as_json(value))
@@ -80,7 +80,7 @@ def age_text(seconds: float) -> str:
 
 def _data_fields(message: TopicMessage) -> dict[str, str]:
     """Return a message's data as JSON fields. MessagePack is binary, even where it happens to be valid UTF-8."""
-    if message.encoding == Encoding.MSGPACK:
+    if message.encoding == MSGPACK:
         return {"data_base64": base64.b64encode(message.data).decode("ascii")}
     return data_fields(message.data)
 

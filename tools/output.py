@@ -163,7 +163,8 @@ class LineWriter:
         self._encoding = sys.stdout.encoding or "utf-8"
         self._lines: list[bytes] = []
         self._size = 0
-        self._changed = threading.Condition()
+        self._lock = threading.Lock()
+        self._changed = threading.Condition(self._lock)
         self._is_closed = False
         self._error: OSError | None = None
         self._printed = asyncio.Event()
@@ -200,10 +201,11 @@ class LineWriter:
     async def write(self, line: str) -> None:
         """Queue a line for printing, escaped as in `write_line`. Waits while the buffer is full."""
         data = (_one_line(line) + "\n").encode(self._encoding, "backslashreplace")
-        with self._changed:
+        with self._lock:  # Entering the condition instead would cost two calls of Python code.
+            if not self._lines:
+                self._changed.notify()
             self._lines.append(data)
             self._size += len(data)
-            self._changed.notify()
         if self._size > _MAX_BUFFERED:
             await self._until(_MAX_BUFFERED)
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from codecs import BOM_UTF8
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
@@ -24,7 +23,7 @@ from covey.errors import InvalidValue
 from covey.logs import get_logger
 
 from .arrays import array_items
-from .codec import Encoding, decode_value, encode_value
+from .codec import MSGPACK, Encoding, decode_value, encode_value
 
 _log = get_logger(__name__)
 
@@ -173,7 +172,7 @@ def to_builtins(encoding: int, data: bytes, max_array: int | None = MAX_ITEMS) -
     if len(data) > MAX_ITEMS:
         _check_size(encoding, data)
     value = decode_value(encoding, data)
-    return _convert(value, max_array) if encoding == Encoding.MSGPACK else value
+    return _convert(value, max_array) if encoding == MSGPACK else value
 
 
 def _serialize(builtins: Callable[[], object]) -> bytes:
@@ -197,14 +196,13 @@ def _to_json(builtins: Callable[[], object]) -> bytes:
 
 
 def _convert(value: object, max_array: int | None) -> Any:
-    def attempt(value: object) -> Any:
-        return msgspec.to_builtins(value, enc_hook=_ArrayConverter(max_array), str_keys=True)
-
     try:
-        # msgspec refuses keys such as tuples. They are rare, so the value is copied only after it has failed.
-        with suppress(TypeError):
-            return attempt(value)
-        return attempt(_with_string_keys(value))
+        try:
+            return msgspec.to_builtins(value, enc_hook=_ArrayConverter(max_array), str_keys=True)
+        except TypeError:
+            # msgspec refuses keys such as tuples. They are rare, so the value is copied only after it has failed.
+            value = _with_string_keys(value)
+            return msgspec.to_builtins(value, enc_hook=_ArrayConverter(max_array), str_keys=True)
     except Exception as error:
         # numpy raises many kinds of error for invalid elements, even SystemError.
         raise InvalidValue(str(error)) from error
