@@ -79,7 +79,7 @@ class TopicPattern:
         sent = self.wire_text.encode()  # Both ends must count the same size against their limit.
         self.size = _PATTERN_OVERHEAD + 2 * len(sent) + _STAR_OVERHEAD * sent.count(b"*")
         self._levels: list[_Level | None] = []
-        """The check for each level, or None for `**`. A pattern without wildcards has none."""
+        """The check for each level, or None for `**`. It is empty if the prefix decides."""
         limit = MAX_TOPIC_BYTES if is_plain else MAX_PATTERN_BYTES
         if len(encoded) > limit:
             raise OptionError("pattern", f"must have at most {limit} bytes; got {len(encoded)}")
@@ -100,6 +100,8 @@ class TopicPattern:
         self.prefix = literal
         if encoded[len(literal) :].startswith(b"**"):
             self.prefix = literal[:-1]  # `robot/**` also matches `robot`, without the slash.
+        if encoded == self.prefix + b"/**":
+            return  # The prefix decides, which is several times faster than comparing levels.
 
         for level in encoded.split(b"/"):
             if level == b"**":
