@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from collections.abc import Callable
 from typing import NamedTuple, Self
 
 from covey.bounded import BoundedTable
@@ -146,15 +147,27 @@ class Dates:
         date = sent + self.steps.total()
         return undated(published) if date > future_begins() else date
 
-    def of_history(self, message_id: int, sent: int) -> int:
-        """Return the recorded date of a stored message."""
+    def _recorded(self, message_id: int, sent: int, steps: int) -> int:
+        """Return the recorded date of a stored message, given the total of the clock's steps."""
         if message_id <= self.last_earlier_id or is_undated(sent):
             return sent
-        return sent + self.steps.total() - self.in_file
+        return sent + steps - self.in_file
+
+    def for_history(self) -> Callable[[int, int, int, int], int]:
+        """Return the counterpart of `of_value` for one page of history. The clocks are read only once for it."""
+        steps = self.steps.total()
+        future = future_begins()
+
+        def date_of(message_id: int, published: int, sent: int, _stored: int) -> int:
+            # Unlike a value, history keeps a date that is merely in doubt, because it would be useless without one.
+            date = self._recorded(message_id, sent, steps)
+            return undated(published) if date > future else date
+
+        return date_of
 
     def of_value(self, message_id: int, published: int, sent: int, stored: int) -> int:
         """Return the date of a stored message, which is `undated` if there is evidence against the recorded one."""
-        date = self.of_history(message_id, sent)
+        date = self._recorded(message_id, sent, self.steps.total())
         held_for = self.running_time() - stored
         # A message is at least as old as the time for which keepers have run since they stored it.
         is_too_young = (time.time_ns() - date) // _MS < held_for - held_for // _MAX_DRIFT - _TOLERANCE
