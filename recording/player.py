@@ -11,7 +11,7 @@ from covey import timers
 from covey.errors import InvalidValue, MessageTooLarge
 from covey.escaping import printable
 from covey.logs import get_logger
-from covey.mesh.topics.message import attributes_of
+from covey.mesh.topics.message import visible_attributes
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import Encoding, EncodingName
 
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from .recording import Recorded, Recording
 
 _log = get_logger(__name__)
+_ENCODING_NAMES = {int(encoding): cast("EncodingName", encoding.name.lower()) for encoding in Encoding}
 _SNAPSHOT_PERIOD = 1.0
 """Seconds per round of a loop whose recording has only one message per topic, and so no rate of its own."""
 
@@ -182,8 +183,8 @@ class Player:
         self._topics.add(self.topic)
         if message.kept and not (message.keep or message.stored):
             self._kept.add(self.topic)
-        arguments = attributes_of(message).as_arguments()
-        if self.topic in self._kept:
+        arguments = visible_attributes(message)
+        if message.keep or self.topic in self._kept:
             arguments["keep"] = True
         if message.deleted:
             arguments |= {"keep": True, "properties": {**message.properties, DELETED: "1"}}
@@ -192,7 +193,7 @@ class Player:
                 self.topic,
                 message.data,
                 wait=True,
-                encoding=cast("EncodingName", Encoding(message.encoding).name.lower()),
+                encoding=_ENCODING_NAMES[message.encoding],
                 **arguments,
             )
             self.messages += 1
