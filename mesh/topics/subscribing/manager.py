@@ -5,7 +5,7 @@ progress of each known peer is in one of three tables:
 
 - `_connections`: the peer is present, and has a socket;
 - `_waiting`: the peer is present, and sends a solicitation when it has something for this node;
-- `_departed`: the peer is gone, or this node has no subscription.
+- `_departed`: the peer is gone, or this node has had no subscription for a while.
 """
 
 from __future__ import annotations

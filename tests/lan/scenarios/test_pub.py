@@ -37,3 +37,13 @@ async def test_a_subscriber_that_dies_makes_it_fail_although_another_gets_every_
     await healthy.read_until("late")
     done = await pub.finish(timeout=60)
     assert (done.status, '"lost_receivers": 1' in done.output) == (1, True)
+
+
+async def test_each_line_of_a_slow_pipe_arrives_before_the_next_is_written(lan):
+    writer, reader = lan(hosts=2).hosts
+    sub = await reader.start([*COVEY, "sub", "log"])
+    pub = await writer.start([*COVEY, "pub", "log", "-", "--wait", "60"])
+    for written, line in [("one\n", "one"), ("[2]\nthr", "[2]"), ("ee\n", "three")]:
+        await pub.write(written)
+        assert (await sub.readline()).split() == ["log", line]
+    assert (await pub.finish(timeout=60)).status == 0

@@ -65,3 +65,43 @@ async def test_an_incomplete_answer_raises_an_error(world, tmp_path):
     await house.publish(panel, "open", keep=True)
     with world.cut(reader.host, [panel.host]), pytest.raises(TimeoutError, match="'panel' has not answered"):
         await current(reader, timeout=0.5)
+
+
+@simulated
+async def test_repeated_reads_share_their_connections_which_end_soon_after_the_last(world, tmp_path):
+    house = House(world, tmp_path)
+    writer, other, reader = [await house.node(name) for name in ("writer", "other", "reader")]
+    await other.run(other.node.publish("other", 0, keep=True))
+    await house.publish(writer, 0, keep=True)
+    await asyncio.sleep(10)
+    unused = set(reader.host.connections)
+    assert await current(reader) == 0
+    first = set(reader.host.connections)
+    assert len(first - unused) == 2
+    for value in range(1, 10):
+        await house.publish(writer, value, keep=True)
+        await asyncio.sleep(2)
+        assert await current(reader) == value
+        assert [message.value for message in await reader.run(reader.node.get(TOPIC))] == [value]
+        assert set(reader.host.connections) == first
+    await asyncio.sleep(6)
+    assert set(reader.host.connections) == unused
+    assert await current(reader) == 9
+
+
+@pytest.mark.parametrize("end", ["exit", "kill"])
+@simulated
+async def test_a_node_that_has_only_read_is_no_subscriber_and_misses_nothing(world, tmp_path, caplog, end):
+    house = House(world, tmp_path)
+    writer, reader = await house.node("writer"), await house.node("reader")
+    await house.publish(writer, 1, keep=True)
+    assert await current(reader) == 1
+    await asyncio.sleep(0.1)
+    assert await writer.run(writer.node.publish(TOPIC, 2, wait=True)) == 0
+    if end == "exit":
+        await writer.exit()
+    else:
+        writer.kill()
+    await asyncio.sleep(10)
+    assert await current(reader) is None
+    assert "lost" not in caplog.text
