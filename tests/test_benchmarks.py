@@ -81,6 +81,18 @@ def test_the_benchmark_of_commands_runs_each_one() -> None:
 
 @pytest.mark.slow
 @pytest.mark.lan
+@pytest.mark.interop
+@pytest.mark.needs("zenoh")
+@pytest.mark.needs("zmq")
+def test_the_benchmark_of_features_runs_every_counterpart() -> None:
+    cases = ["reads-1", "bursts-5", "jobs", "lines", "history-100"]
+    rows = table_of("features", *cases, "--smoke", "--rounds=1")[2:]
+    counterparts = [row[2].partition(":")[0] for row in rows]
+    assert counterparts == ["zenoh", "libzmq", "zenoh", "zenoh", "mosquitto", "sqlite3", "sqlite3"]
+
+
+@pytest.mark.slow
+@pytest.mark.lan
 @pytest.mark.needs("zenoh")
 def test_the_benchmark_of_a_full_link_runs_both_programs() -> None:
     rows = table_of("full_link", "covey", "zenoh-small-buffer", "--rounds=1", "--seconds=1")[2:]

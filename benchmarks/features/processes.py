@@ -1,0 +1,98 @@
+"""Starts the programs of a case, and reads their CPU time."""
+
+from __future__ import annotations
+
+import os
+import select
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from typing import IO
+
+from benchmarks.fan_out.workers import cpu_time_of
+
+from tests.lan import Host
+from tests.lan.host import environment
+
+_TIMEOUT = 120.0
+_SETTLING_TIME = 7.0
+"""Seconds after which a node has imported its remaining modules, and has started mDNS."""
+
+
+class Process(subprocess.Popen[bytes]):
+    """A program on a host, with pipes by default."""
+
+    def __init__(
+        self, host: Host, folder: Path, words: list[str], stdin: IO[bytes] | int, stdout: int
+    ) -> None:
+        with host.inside():
+            super().__init__(words, stdin=stdin, stdout=stdout, bufsize=0, cwd=folder, env=environment())
+
+    def line(self) -> str:
+        """Return the next line of output."""
+        assert self.stdout is not None
+        is_readable, _, _ = select.select([self.stdout], [], [], _TIMEOUT)
+        if not is_readable or not (line := self.stdout.readline()):
+            raise RuntimeError("a program has ended, or does not answer")
+        return line.decode().strip()
+
+    def order(self, text: object) -> None:
+        """Write a line of input."""
+        assert self.stdin is not None
+        self.stdin.write(f"{text}\n".encode())
+
+    def ask(self, text: object) -> str:
+        """Write a line of input, and return the answer."""
+        self.order(text)
+        return self.line()
+
+    def finish(self) -> float:
+        """Wait for the end, and return the CPU seconds of the whole process."""
+        _, status, usage = os.wait4(self.pid, 0)
+        self.returncode = os.waitstatus_to_exitcode(status)
+        if self.returncode:
+            raise subprocess.CalledProcessError(self.returncode, self.args)
+        return usage.ru_utime + usage.ru_stime
+
+
+def cpu_time(*processes: Process) -> float:
+    """Return the CPU seconds that running processes have used."""
+    return sum(cpu_time_of(process.pid) for process in processes)
+
+
+class Site(ExitStack):
+    """The hosts and the working folder of a case. Its processes are killed on exit."""
+
+    def __init__(self, hosts: list[Host], folder: Path, *, is_smoke: bool) -> None:
+        super().__init__()
+        self.hosts = hosts
+        self.folder = folder
+        self._is_smoke = is_smoke
+
+    def count(self, usual: int) -> int:
+        """Return how many messages or requests a round has."""
+        return max(2, usual // 100) if self._is_smoke else usual
+
+    def settle(self) -> None:
+        """Wait until the nodes have done the work of their start."""
+        time.sleep(0 if self._is_smoke else _SETTLING_TIME)
+
+    def start(
+        self,
+        host: int,
+        *words: object,
+        stdin: IO[bytes] | int = subprocess.PIPE,
+        stdout: int = subprocess.PIPE,
+    ) -> Process:
+        """Start a program on the host with this number."""
+        process = self.enter_context(
+            Process(self.hosts[host], self.folder, [*map(str, words)], stdin, stdout)
+        )
+        self.callback(process.kill)
+        return process
+
+    def python(self, host: int, source: str, *arguments: object) -> Process:
+        """Start a Python program."""
+        return self.start(host, sys.executable, "-u", "-c", source, *arguments)
