@@ -253,14 +253,14 @@ class Departures:
             return False
         if not record.speaks_covey:
             return False  # A plain ZRE node sends no GOODBYE to wait for.
-        return self.expects_messages(record, record.leaving.said_at, now)
+        last_sign_at = max(record.leaving.said_at, record.session.received_at)
+        return self.expects_messages(record, last_sign_at, now)
 
-    def expects_messages(self, record: PeerRecord, ended_at: float, now: float) -> bool:
+    def expects_messages(self, record: PeerRecord, last_sign_at: float, now: float) -> bool:
         """Whether messages of a peer that has ended wait for this busy node, or keep coming on an open connection."""
         host = self._detector.host
         if host.has_unread(record.uuid):
             return True
-        last_sign_at = max(ended_at, record.session.received_at)
         is_recent = now < last_sign_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
         return is_recent and host.has_incoming(record.uuid)
 
