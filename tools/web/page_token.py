@@ -49,8 +49,10 @@ class PageToken:
 
     def is_sent_with(self, request: web.Request) -> bool:
         """Whether a request has the current token, in its query or as a bearer token."""
-        scheme, _, bearer = request.headers.get("Authorization", "").partition(" ")
-        sent = bearer.strip() if scheme.lower() == "bearer" else request.query.get("token", "")
+        scheme, _, bearer = request.headers.get("Authorization", "").rpartition(" ")
+        # The service discovery of Prometheus 2.42 omits the scheme.
+        is_in_header = bearer and scheme.strip().lower() in ("bearer", "")
+        sent = bearer if is_in_header else request.query.get("token", "")
         return bool(self.text) and sent.isascii() and secrets.compare_digest(sent, self.text)
 
     def require(self, request: web.Request) -> None:

@@ -374,6 +374,25 @@ async def test_the_alert_rules_report_a_failing_port_and_a_missing_machine(lan, 
     await run(host, "promtool test rules test.yml")
 
 
+async def test_prometheus_discovers_targets_with_the_token_of_the_page(lan, tmp_path):
+    require("prometheus")
+    server, monitor = lan(hosts=2).hosts
+    agent = await start(server, "covey agent --http *:8670 --token-file token --offer web=8670")
+    await agent.read_until("started")
+    authorization = {"authorization": {"credentials_file": "token"}}
+    discovery = {"url": f"http://{server.address}:8670/prometheus/web", "refresh_interval": "1s"}
+    job = {"job_name": "web", "scrape_interval": "1s", "http_sd_configs": [discovery | authorization]}
+    (tmp_path / "token.yml").write_text(json.dumps({"scrape_configs": [job | authorization]}))
+    await start(monitor, "prometheus --config.file=token.yml --storage.tsdb.path=data")
+
+    async def is_scraped():
+        status, body = await get(monitor, 9090, "/api/v1/targets")
+        targets = json.loads(body)["data"]["activeTargets"] if status == 200 else []
+        return [target["health"] for target in targets] == ["up"]
+
+    await until(is_scraped, **SLOWLY)
+
+
 async def test_avahi_shows_an_advertised_port_while_it_is_up(lan, tmp_path):
     server, phone = lan(hosts=2).hosts
     start_avahi(phone)

@@ -48,7 +48,8 @@ async def test_each_endpoint_needs_the_token(client, token, path):
     for wrong in ("", "é", token.text[:-1]):
         assert await status_of(client, path, params={"token": wrong}) == 401
     assert await status_of(client, path, params={"token": token.text}) == 200
-    assert await status_of(client, path, headers={"Authorization": f"Bearer {token.text}"}) == 200
+    for scheme, status in (("Bearer ", 200), ("", 200), ("Basic ", 401)):
+        assert await status_of(client, path, headers={"Authorization": scheme + token.text}) == status
 
 
 def test_it_survives_a_restart(token, file):
