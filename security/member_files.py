@@ -145,13 +145,13 @@ def find_store(mesh: str) -> Store | None:
         try:
             if modes_in(store.folder(mesh)):
                 return store
-        except StoreHidden as error:
-            hidden = hidden or error
-        except MembershipDenied as error:
-            # After `sudo -u`, the invoking user's membership is not meant for this account.
-            if store.scope != "sudo":
+        except (StoreHidden, MembershipDenied) as error:
+            if isinstance(error, MembershipDenied) and store.scope != "sudo":
                 raise
-            hidden = hidden or error
+            # After `sudo -u`, the invoking user's store is not meant for an account with a home of its own.
+            is_irrelevant = store.scope == "sudo" and own_uid() != 0 and os.access(home_folder(), os.W_OK)
+            if not is_irrelevant:
+                hidden = hidden or error
     if hidden is not None:
         raise hidden
     return None

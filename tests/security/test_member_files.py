@@ -86,6 +86,14 @@ def test_sudo_to_a_user_who_cannot_read_the_membership_is_an_error(machine, home
         used()
 
 
+@pytest.mark.parametrize("home_mode", [0o700, 0o755])
+def test_sudo_to_a_user_with_a_home_uses_that_users_own_secret(machine, home_mode):
+    join(machine, "ada")
+    (machine.folder / "ada").chmod(home_mode)
+    with machine.sudo(BOB):
+        assert used() == "own"
+
+
 def test_roots_home_that_was_left_in_place_is_ignored(machine):
     join(machine, "ada")
     home = str(machine.folder / "root")
