@@ -29,7 +29,7 @@ from .secret import Secret
 
 _FOLDER: Final = ".own"
 _NAME_DIGITS: Final = 16
-_REMEDIES: Final = (
+STORAGE_REMEDIES: Final = (
     "set XDG_CONFIG_HOME to a writable folder, use the machine's membership (sudo covey join --system CODE), "
     "or set COVEY_SECRET_FILE; COVEY_TRUST=open lets everybody on the network in"
 )
@@ -82,6 +82,16 @@ def load_own_secret(mesh: str, *, may_create: bool = True) -> Secret:
     return Secret.load(path)
 
 
+def can_have_own_secret(mesh: str) -> bool:
+    """Whether this account's own secret for a mesh exists, or could be created."""
+    path = own_secret_path(mesh)
+    if os.path.lexists(path):
+        return True
+    while not os.path.lexists(path) and os.path.dirname(path) != path:
+        path = os.path.dirname(path)
+    return os.path.isdir(path) and os.access(path, os.W_OK)
+
+
 def _create(path: str, mesh: str) -> None:
     folder = os.path.dirname(path)
     try:
@@ -95,7 +105,7 @@ def _create(path: str, mesh: str) -> None:
         reason = (
             f"this account has not joined the mesh {mesh!r}, and cannot store a secret of its own ({cause})"
         )
-        raise KeyFileError(folder, reason, _REMEDIES) from None
+        raise KeyFileError(folder, reason, STORAGE_REMEDIES) from None
 
 
 def make_membership(mesh: str, secret: Secret) -> None:

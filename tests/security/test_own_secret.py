@@ -7,12 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 import covey
 from covey.errors import KeyFileError
+from covey.mesh.environment import read_options
 from covey.security.member_files import memberships, secret_path
 from covey.security.own_secret import load_own_secret, make_membership, own_secret_path
 from covey.testing import network
+from covey.tools.doctor.network import own_mesh
 from covey.tools.nodes import secret_of
 from tests.accounts import ADA, BOB, SERVICE, access, machine, root  # noqa: F401
 
@@ -43,6 +46,17 @@ def test_accounts_are_separate_but_sudo_shares_the_users_secret(machine):  # noq
         assert load_own_secret("lab") != secret
     with machine.user(SERVICE), pytest.raises(KeyFileError, match=r"--system.*COVEY_SECRET_FILE.*=open"):
         load_own_secret("lab")
+
+
+def test_the_doctor_foresees_that_a_secret_cannot_be_stored(machine):  # noqa: F811
+    own_mesh(options := read_options({"mesh": "lab"}))  # Other users may be unable to import its modules.
+    options = replace(options, trust=replace(options.trust, may_create=False))
+    with machine.user(BOB):
+        assert not own_mesh(options).membership
+    assert not os.listdir(machine.folder / "bob")
+    with machine.user(SERVICE):
+        (finding,) = own_mesh(options).membership
+    assert "COVEY_SECRET_FILE" in finding.remedy
 
 
 @pytest.mark.parametrize("create", [covey.Node, covey.Node.from_environment])

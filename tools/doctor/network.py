@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.link_local import has_several_links, is_automatic
-from covey.mesh.environment import load_credentials
+from covey.mesh.environment import in_test_network, load_credentials
 from covey.mesh.pairing import pairing_remedy
+from covey.security.own_secret import STORAGE_REMEDIES, can_have_own_secret
 from covey.tools.options import MeshOptions
 from covey.values import Value
 
@@ -20,7 +21,7 @@ from .diagnose_host import diagnose_host
 from .diagnose_lan import diagnose_lan, diagnose_neighbours
 from .diagnose_multicast import diagnose_unwanted
 from .diagnose_path import diagnose_neighbour_paths, diagnose_path
-from .facts import Finding, HostFacts, LanFacts
+from .facts import Finding, HostFacts, LanFacts, warning
 from .link_layer import IGMP_QUERY, find_address_conflicts, igmp_messages, own_mac_frames
 from .membership import diagnose_membership
 from .multicast import unwanted_topics
@@ -42,6 +43,8 @@ class OwnMesh(Value):
     """The findings about this machine's certificate."""
     pairing: str = ""
     """How another machine gets the secret; empty if there is none, or it was given as a file."""
+    local_pairing: str = ""
+    """The same for another account of this machine."""
 
 
 def own_mesh(options: MeshOptions) -> OwnMesh:
@@ -64,9 +67,17 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
     key = choice.derive("doctor", mesh) if isinstance(choice, Secret) and not options.trust.is_own else None
     if trust is None:
         return OwnMesh(mesh)
-    pairing = pairing_remedy(choice, mesh) if isinstance(choice, Secret) else ""
-    return OwnMesh(
-        mesh, trust.beacons(), key, trust.has_long_term_keys, diagnose_membership(trust, time.time()), pairing
+    membership = diagnose_membership(trust, time.time())
+    if options.trust.is_own and not in_test_network() and not can_have_own_secret(mesh):
+        text = (
+            "no node can start, because this account has no membership and cannot store a secret of its own"
+        )
+        membership = [*membership, warning("mesh", text, STORAGE_REMEDIES)]
+    ours = OwnMesh(mesh, trust.beacons(), key, trust.has_long_term_keys, membership)
+    if not isinstance(choice, Secret):
+        return ours
+    return replace(
+        ours, pairing=pairing_remedy(choice, mesh), local_pairing=pairing_remedy(choice, mesh, is_local=True)
     )
 
 
@@ -85,10 +96,13 @@ async def examine_network(
         if host.misroutes or facts.asymmetric_routes:
             host = replace(host, answering=await answering_neighbours(others))
         findings = diagnose_host(host)
-        findings += diagnose_lan(facts, {row.interface.address for row in host.candidates})
+        own_addresses = {row.interface.address for row in host.candidates}
+        findings += diagnose_lan(facts, own_addresses)
         is_open = ours.codec is None
+        are_all_local = all(node.address in own_addresses for node in facts.nodes if node.kind == "sealed")
+        pairing = ours.local_pairing if are_all_local else ours.pairing
         findings += diagnose_neighbours(
-            facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys, pairing=ours.pairing
+            facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys, pairing=pairing
         )
         findings += diagnose_unwanted(unwanted, suggests_test=peer is None and bool(facts.nodes))
         if peer is not None:

@@ -44,3 +44,14 @@ async def test_unpaired_machines_are_told_the_command_and_members_are_not(lan, t
     await cellar.run(covey("cellar", "join", (await inviting.readline()).split()[-1]))
     await agents[1].read_until(f"tcp://{kitchen.address}:")
     assert "covey invite" not in (await cellar.run(covey("cellar", "peers", "--wait", "2"))).errors
+
+
+async def test_the_doctor_tells_two_accounts_of_a_machine_how_to_pair(lan, tmp_path):
+    (kitchen,) = lan(["kitchen"]).hosts
+
+    def covey(home, command):
+        return ["env", f"XDG_CONFIG_HOME={tmp_path / home}", sys.executable, "-u", "-m", "covey", command]
+
+    agent = await kitchen.start(covey("service", "agent"))
+    await agent.read_until("started")
+    assert "sudo covey join --system CODE" in (await kitchen.run(covey("user", "doctor"), check=False)).output
