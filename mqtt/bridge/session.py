@@ -227,6 +227,11 @@ class Session:
         return self._has_subscribed or self.client.is_resumed
 
     @property
+    def _uses_stamps(self) -> bool:
+        """Whether messages are dated. covey's broker holds none back, and would write each renewal to its file."""
+        return self.client.has_subscription_ids and not self.client.node
+
+    @property
     def _is_starting(self) -> bool:
         return not self._has_started.is_set()
 
@@ -335,7 +340,7 @@ class Session:
     async def _renew_stamps(self) -> None:
         while True:
             await asyncio.sleep(_STAMP_INTERVAL)
-            if self.client.has_subscription_ids:
+            if self._uses_stamps:
                 for name in self._granted:
                     self.client.subscribe(name, new_stamp(), no_local=True, wants_retained=False)
 
@@ -515,7 +520,7 @@ class Session:
             identifiers = set(getattr(message.properties, "SubscriptionIdentifier", ()))
             stamps = identifiers - {LOOKUP}
             # mosquitto repeats on the next connection what it has failed to send, however late that is.
-            if message.dup and stamps and min(map(age_of, stamps)) > _MAX_AGE:
+            if message.dup and self._uses_stamps and stamps and min(map(age_of, stamps)) > _MAX_AGE:
                 state.losses.add(f"the broker has not delivered it within {MAX_WAIT:.0f} s", topic)
                 return
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
