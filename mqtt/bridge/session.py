@@ -43,7 +43,7 @@ from .imported import Imported
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks
 from .route import HEADER
-from .stamps import LOOKUP, age_of, new_stamp
+from .stamps import LOOKUP, Stamps
 from .stored import StoredValues
 from .successors import FAILOVER_TIME, Successors
 
@@ -171,6 +171,7 @@ class Session:
         self._state = state
         self._route = state.route
         self._on_ready = on_ready
+        self._stamps = Stamps(state.route.inward)
         # The broker's own expiry begins only when it notices the outage, and may pause while it is down.
         is_stale = state.heard_at is not None and time.monotonic() - state.heard_at > _MAX_AGE
         self.client = make_client(self._handle_message, self._handle_puback, clean_start=is_stale)
@@ -324,7 +325,9 @@ class Session:
     async def _subscribe(self) -> None:
         self._has_subscribed = True
         self._confirmed.clear()  # A queued message may have been cleared since.
-        replies = [self.client.subscribe(name, new_stamp(), no_local=True) for name in self._route.inward]
+        replies = [
+            self.client.subscribe(name, self._stamps.new(), no_local=True) for name in self._route.inward
+        ]
         self._on_ready(self)
         for name, reply in zip(self._route.inward, replies, strict=True):
             if reason := await reply:
@@ -342,7 +345,7 @@ class Session:
             await asyncio.sleep(_STAMP_INTERVAL)
             if self._uses_stamps:
                 for name in self._granted:
-                    self.client.subscribe(name, new_stamp(), no_local=True, wants_retained=False)
+                    self.client.subscribe(name, self._stamps.new(), no_local=True, wants_retained=False)
 
     async def _refresh_stale(self) -> None:
         state = self._state
@@ -517,10 +520,12 @@ class Session:
         topic = ""
         try:
             topic = message.topic
-            identifiers = set(getattr(message.properties, "SubscriptionIdentifier", ()))
-            stamps = identifiers - {LOOKUP}
+            identifiers = getattr(message.properties, "SubscriptionIdentifier", ())
+            ages = self._stamps.ages(identifiers)
+            # A lookup or a former filter can bring a second copy.
+            is_for_other_filter = bool(identifiers) and not ages
             # mosquitto repeats on the next connection what it has failed to send, however late that is.
-            if message.dup and self._uses_stamps and stamps and min(map(age_of, stamps)) > _MAX_AGE:
+            if message.dup and self._uses_stamps and min(ages, default=0) > _MAX_AGE:
                 state.losses.add(f"the broker has not delivered it within {MAX_WAIT:.0f} s", topic)
                 return
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
@@ -532,7 +537,7 @@ class Session:
             if has_returned:
                 if message.retain:
                     await state.forget_imported([topic])
-            elif self._is_importing and self._route.is_inward(topic) and identifiers != {LOOKUP}:
+            elif self._is_importing and self._route.is_inward(topic) and not is_for_other_filter:
                 await self._import(message)
         except PermissionDenied:
             state.losses.add("this node may not publish it", topic)

@@ -1,25 +1,41 @@
 """Subscription Identifiers that date the broker's messages, which have no timestamp in MQTT. No I/O.
 
 A message carries the identifier that its subscription had when it was published. The bridge renews its inward
-subscriptions regularly, with the time as their identifier.
+subscriptions regularly, with the time as their identifier. The upper bits stand for the set of filters, because a
+session also keeps the subscriptions of a run that had other filters.
 """
 
 from __future__ import annotations
 
 import time
+import zlib
+from collections.abc import Iterable
 
 LOOKUP = 1
 """The identifier of the subscriptions whose messages do not enter the mesh."""
-_FIRST = 2
-_PERIOD = 1 << 27
-"""Seconds after which the identifiers repeat. They have at most 28 bits."""
+_TICK = 4
+"""The unit of the time in an identifier, in seconds."""
+_PERIOD = 1 << 21
+"""Ticks after which the identifiers repeat, or 97 days."""
+_TAGS = 127
+"""The sets of filters that differ in the remaining 7 of 28 bits. Only `LOOKUP` has the tag 0."""
 
 
-def new_stamp() -> int:
-    """Return the identifier for the current second. Only the wall clock survives a restart."""
-    return _FIRST + int(time.time()) % _PERIOD
+class Stamps:
+    """The identifiers for a set of inward filters."""
+
+    def __init__(self, filters: Iterable[str]) -> None:
+        self._tag = 1 + zlib.crc32("\0".join(sorted(filters)).encode()) % _TAGS
+
+    def new(self) -> int:
+        """Return the identifier for the current time."""
+        return self._tag * _PERIOD + _ticks() % _PERIOD
+
+    def ages(self, identifiers: Iterable[int]) -> list[int]:
+        """Return the seconds since each of these filters' identifiers was made; negative if the clock was set back."""
+        own = (identifier for identifier in identifiers if identifier // _PERIOD == self._tag)
+        return [((_ticks() - stamp + _PERIOD // 2) % _PERIOD - _PERIOD // 2) * _TICK for stamp in own]
 
 
-def age_of(stamp: int) -> int:
-    """Return the seconds since an identifier was made; they are negative if the clock has been set back."""
-    return (new_stamp() - stamp + _PERIOD // 2) % _PERIOD - _PERIOD // 2
+def _ticks() -> int:
+    return int(time.time()) // _TICK  # Only the wall clock survives a restart.
