@@ -117,9 +117,9 @@ def test_a_user_who_may_not_write_the_secret_keeps_its_rotations_as_state(machin
     with machine.user(SERVICE, STATE_DIRECTORY=state):
         for number in (1, 2):
             secret, announced = Secret.load(file), Secret(values[number - 1])
-            announced.succeed(Successor(values[number], 10 * number, 10 * number + 1))
+            announced.succeed(Successor(values[number], 10 * number, 10 * number + 1), 0)
             secret.advance_rotation(10 * number - 1)
-            assert secret.hear_successor(announced.tell_successor())
+            assert secret.hear_successor(announced.tell_successor(0), 0)
             secret.save_rotation()
         (secret := Secret.load(file)).advance_rotation(100)
         assert secret.in_use == (Secret(values[2]),)

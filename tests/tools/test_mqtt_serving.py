@@ -193,7 +193,7 @@ async def test_a_broker_with_plain_starts_although_the_tls_port_is_in_use(lan, t
 def rotated(days_ago):
     """Return a secret that was replaced some days ago, and the passwords of both secrets."""
     old, then = Secret(bytes(32)), int(time.time() - days_ago * 86400)
-    old.succeed(Successor(bytes([1]) * 32, then - 60, then))
+    old.succeed(Successor(bytes([1]) * 32, then - 60, then), then)
     return old, *(password_of(secret, "covey", "thermo") for secret in (old, Secret(bytes([1]) * 32)))
 
 

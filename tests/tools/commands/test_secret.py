@@ -72,7 +72,7 @@ def test_a_rotation_from_a_member_does_not_block_replacing_the_secret(
 def test_a_rotation_that_has_begun_does_not_block_the_next_one(tmp_path: Path) -> None:
     path, now = tmp_path / "lab.secret", int(time.time())
     secret = Secret(bytes(32))
-    secret.succeed(Successor(b"M" * 32, now - 1, now - 1 + 86_400))
+    secret.succeed(Successor(b"M" * 32, now - 1, now - 1 + 86_400), now)
     secret.save(path)
     assert run(["secret", "rotate", str(path), "--replace", "--overlap", "1h"]) == 0
     secret.advance_rotation(now)

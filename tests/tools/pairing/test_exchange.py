@@ -204,7 +204,7 @@ async def test_a_membership_is_replaced_only_on_request(pair, tmp_path, stored, 
 @pytest.mark.parametrize(("stored", "offered"), [(0, 0), (0, 1), (1, 0), (1, 2), (2, 1)])
 async def test_joining_the_same_mesh_again_keeps_the_newer_state_of_a_rotation(pair, stored, offered):
     rotating, begins = Secret(b"O" * 32), int(time.time()) + 100
-    rotating.succeed(Successor(b"T" * 32, begins, begins + 10))
+    rotating.succeed(Successor(b"T" * 32, begins, begins + 10), begins)
     states = [OURS, rotating, THEIRS]
     store(states[stored])
     assert (await pair(SecretOffer("lab", (), states[offered].text()), joiner()))[0] == 0
