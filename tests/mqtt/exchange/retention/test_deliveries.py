@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.mqtt.exchange.retaining import Broker, batch, value
+from tests.mqtt.exchange.retention.retaining import Broker, batch, value
 
 
 @pytest.mark.parametrize(

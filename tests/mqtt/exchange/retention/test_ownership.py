@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from tests.mqtt.exchange.retaining import LARGER, OWN, SMALLER, Broker
+from tests.mqtt.exchange.retention.retaining import LARGER, OWN, SMALLER, Broker
 
 
 @pytest.mark.parametrize(("remaining", "owner"), [(LARGER, OWN), (SMALLER, UUID(int=9))])

@@ -4,7 +4,7 @@ import time
 
 from covey.mqtt.exchange.retention.statements import Retained
 from covey.mqtt.exchange.times import time_of_will
-from tests.mqtt.exchange.retaining import LARGER, Broker, batch
+from tests.mqtt.exchange.retention.retaining import LARGER, Broker, batch
 
 
 def lose(broker, last_seen):

@@ -6,7 +6,7 @@ import pytest
 
 from covey.mesh.topics.properties import DELETED, RETAINED
 from covey.mesh.topics.state.dates import COPY_LAG
-from tests.mqtt.exchange.retaining import LARGER, PROGRAM, TOPIC, Broker, value
+from tests.mqtt.exchange.retention.retaining import LARGER, PROGRAM, TOPIC, Broker, value
 
 FROM_RETAIN = {RETAINED: "1"}
 

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from covey.mqtt.exchange.retention.retained import Dating, RestoredMessage
-from tests.mqtt.exchange.retaining import LARGER, TOPIC, Broker, batch, value
+from tests.mqtt.exchange.retention.retaining import LARGER, TOPIC, Broker, batch, value
 
 
 @pytest.mark.parametrize(("lead", "expected"), [(-5, True), (5, False), (3600, True)])

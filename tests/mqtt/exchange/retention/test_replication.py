@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from covey.mqtt.exchange.retention.statements import Retained
-from tests.mqtt.exchange.retaining import LARGER, OWN, SMALLER, Broker, batch
+from tests.mqtt.exchange.retention.retaining import LARGER, OWN, SMALLER, Broker, batch
 
 
 def test_the_latest_statement_wins_in_any_order():

@@ -4,7 +4,7 @@ import time
 
 from covey.mqtt.exchange.retention.retained import Dating, RestoredMessage
 from covey.mqtt.exchange.times import next_tick
-from tests.mqtt.exchange.retaining import LARGER, OWN, TOPIC, Broker, batch
+from tests.mqtt.exchange.retention.retaining import LARGER, OWN, TOPIC, Broker, batch
 
 
 def test_a_clients_message_outranks_a_change_from_a_clock_that_is_ahead():

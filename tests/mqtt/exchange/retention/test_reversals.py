@@ -6,7 +6,7 @@ import pytest
 
 from covey.mqtt.exchange.retention.retained import Dating, RetainedMessage
 from covey.mqtt.exchange.retention.reversals import Replaced, Reversals
-from tests.mqtt.exchange.retaining import LARGER, OWN, PROGRAM, TOPIC, batch
+from tests.mqtt.exchange.retention.retaining import LARGER, OWN, PROGRAM, TOPIC, batch
 
 
 def message(payload, at, **fields):

@@ -7,7 +7,7 @@ import pytest
 from covey.mqtt.exchange.retention.retained import Dating, RetainedMessage
 from covey.mqtt.exchange.retention.statements import Retained
 from covey.mqtt.exchange.times import UNKNOWN_DATE
-from tests.mqtt.exchange.retaining import OWN, batch
+from tests.mqtt.exchange.retention.retaining import OWN, batch
 
 
 @pytest.mark.parametrize(
