@@ -21,7 +21,7 @@ CORES = (
     *(name for name in modules() if name.startswith("covey.mesh.peers.") and not name.endswith("directory")),
     *(
         f"covey.mesh.topics.multicast.{name}"
-        for name in ("member", "receiver", "sealing", "send_queue", "sender")
+        for name in ("receiver", "remote_receiver", "sealing", "send_queue", "sender")
     ),
 )
 """Packages and modules that use no I/O, clock or randomness."""
@@ -76,6 +76,10 @@ def test_imports_point_down_the_layers() -> None:
     command = [sys.executable, "-c", check, "--no-cache", "--no-logo"]
     done = subprocess.run(command, cwd=ROOT, env=environment(), capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_every_listed_core_exists() -> None:
+    assert set(CORES) - modules().keys() == set()
 
 
 @pytest.mark.integration
