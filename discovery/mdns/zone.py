@@ -328,7 +328,8 @@ class Zone:
         new_links = {row.index for row in interfaces if row not in self.interfaces}
         self.interfaces = interfaces
         has_same_addresses = self.service is None or self.service.addresses == self._addresses()
-        if is_same and (has_same_addresses or not interfaces) and not self._needs_probe():
+        has_moved = bool(interfaces) and not has_same_addresses
+        if is_same and not has_moved and not self._needs_probe():
             return
         if self.service is not None and interfaces:
             await self._move_service(self.service, new_links)

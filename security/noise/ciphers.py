@@ -133,10 +133,8 @@ class BindingsAead:
     def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
         try:
             return self._decrypt(bytes(data), associated, nonce, self._key)
-        except (
-            CryptoError,
-            ValueError,
-        ) as error:  # A ciphertext that is shorter than its tag raises ValueError.
+        except (CryptoError, ValueError) as error:
+            # A ciphertext that is shorter than its tag raises ValueError.
             raise InvalidTag from error
 
 

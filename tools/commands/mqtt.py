@@ -269,7 +269,8 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
             _warn(["plain"], "has no effect: the mesh is open, and there is no password to send")
     route = BridgeRoute(address, given["inward"] or ("#",), given["outward"] or ("",), exact=given["exact"])
     is_private = address.is_encrypted or route.is_local
-    if (address.password or is_protected(options)) and not is_private and not given["plain"]:
+    is_confidential = bool(address.password) or is_protected(options)
+    if is_confidential and not is_private and not given["plain"]:
         exposed = "the password" if address.password else "the messages of this protected mesh"
         raise click.UsageError(
             f"mqtt:// would send {exposed} to {address.host} in clear text; use mqtts://, or allow it with --plain"

@@ -88,7 +88,7 @@ class Publication:
         self._satisfied_deaths = 0
         """The subscribers that have died with all messages confirmed. They are lost only if another one follows."""
         self._unconfirmed: Callable[[], Iterable[Recipient]] = tuple
-        """Returns the subscribers for which `drain` waits, or has waited in vain."""
+        """Returns the subscribers for which `drain` waits, or has given up waiting."""
         self._newcomers = Newcomers(self.socket, host)
         self.batcher.is_awaited = lambda: self._is_holding or self.lacks_subscribers()
 

@@ -106,8 +106,10 @@ def is_retained_content(encoding: int, content: bytes) -> bool:
 def is_past_expiry(message: _Message) -> bool:
     """Return whether the MQTT expiry interval of a message has passed."""
     interval = all_properties(message).get(MQTT_EXPIRY, "")
+    if not interval.isdecimal() or message.deleted:
+        return False
     # A running broker withdraws its restored values itself, and knows their expiry even if their dates are unknown.
-    if not interval.isdecimal() or message.deleted or (is_restored(message) and not message.stored):
+    if is_restored(message) and not message.stored:
         return False
     return sent_of(message) + _number(interval) * 10**9 < time.time_ns()
 
