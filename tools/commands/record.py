@@ -109,6 +109,10 @@ def command(
         from covey.recording.writer import RecordingWriter
     except ModuleNotFoundError as error:
         raise click.UsageError(f"recordings need {error.name}: pip install 'covey[record]'") from None
+    from covey.mesh.topics.pattern import TopicPattern
+
+    for text in topic if trigger is None else (*topic, trigger):
+        TopicPattern(text, exact=exact)  # An invalid one must not leave an empty file behind.
     node = open_node(options)
     patterns = _Patterns(topic, exact)
     if last:

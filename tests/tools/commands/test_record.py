@@ -175,3 +175,12 @@ def test_playing_without_a_listener_says_how_to_listen(loopback: str, tmp_path: 
     played = run_covey("play", str(path), "--interface", loopback, "--wait", "0.1")
     assert played.returncode == 1
     assert "start `covey sub --mesh playback`" in played.stderr
+
+
+@pytest.mark.parametrize("words", [["sensor."], ["a", "--last", "5s", "--trigger", "sensor."]])
+def test_an_invalid_pattern_is_a_usage_error(options: list[str], tmp_path: Path, words: list[str]) -> None:
+    path = tmp_path / "run.mcap"
+    recorded = run_covey("record", *words, "-o", str(path), *options)
+    assert recorded.returncode == 2
+    assert "'sensor.*/**'" in recorded.stderr
+    assert not path.exists()
