@@ -78,7 +78,6 @@ class OverloadGuard:
         longest = max(duration for duration, _ in self._recent)
         if not answers:
             return time_left < _SIMILAR_LENGTH * longest  # No recent call has had enough time.
-        median = answers[
-            len(answers) // 2
-        ]  # A few quick answers, such as cache hits, say nothing about the others.
+        # A few quick answers, such as cache hits, say nothing about the others.
+        median = answers[len(answers) // 2]
         return time_left < min(_MARGIN * longest, _SIMILAR_LENGTH * median)
