@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
@@ -25,6 +26,7 @@ from covey.messaging.sending import EAGER_COLLECTIONS, BalancedSender
 from covey.messaging.socket import Socket
 from covey.native import check_not_eventlet
 from covey.system import greenlets
+from covey.system.signals import Abandoned, is_normal_end
 from covey.transports.authentication import with_authenticator
 
 from .iterators import IteratorReader
@@ -771,4 +773,6 @@ def _close(self: Blocking, *, timeout: float | None = None) -> None:
         TimeoutError: it takes longer than `timeout` seconds; the object is still closed.
     """
     check_duration("timeout", timeout)
-    self._leave((None, None, None), timeout)
+    # In a `finally` clause, the wait for a backlog would hold up the traceback and the supervisor's restart.
+    is_abandoned = is_node(self._inner) and not is_normal_end(sys.exception())
+    self._leave((Abandoned, Abandoned(), None) if is_abandoned else (None, None, None), timeout)

@@ -17,6 +17,10 @@ _REPEAT_WINDOW = 0.1
 _active: list[StopSignals] = []
 
 
+class Abandoned(BaseException):
+    """Stands for an end that is not normal, but not known to be a failure either. It is never raised."""
+
+
 def is_failure(error: BaseException | None) -> bool:
     """Return whether a block that ends with this exception belongs to a program that failed or was terminated.
 

@@ -8,6 +8,7 @@ import pytest
 
 import covey.blocking as covey
 from tests.lan.host import environment
+from tests.marks import not_on_windows
 
 pytestmark = pytest.mark.integration
 
@@ -237,6 +238,41 @@ def test_last_words_of_a_program_that_ends_inside_its_block(tmp_path, end, statu
         assert {messages.next(timeout=60).topic for _ in expected} == expected
         with pytest.raises(TimeoutError):
             messages.next(timeout=0.1)
+
+
+OPENED = """
+import signal, sys, covey.blocking as covey
+from covey.mesh.topics.publishing.publication import Publication
+async def report(*_):
+    print("waits for the backlog")
+Publication.drain_backlogs = report
+sys.excepthook = lambda *_: None
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+with covey.Node(secret=(secret := covey.Secret.generate()), interface="lo") as other, other.subscribe("t"):
+    node = covey.Node(secret=secret, interface="lo").open()
+    node.wait_subscribed("t", timeout=60)
+    node.publish("t", 1)
+print("---")
+"""
+
+
+@not_on_windows("Windows has no SIGTERM for a handler")
+@pytest.mark.parametrize(
+    ("end", "status", "waits"),
+    [
+        ("", 0, True),
+        ("node.close()", 0, True),
+        ("try: sys.exit()\nfinally: node.close()", 0, True),
+        ("try: 1 / 0\nfinally: node.close()", 1, False),
+        ("1 / 0", 1, False),
+        ("signal.raise_signal(signal.SIGTERM)", 143, False),
+        ("signal.raise_signal(signal.SIGINT)", -signal.SIGINT, False),
+    ],
+)
+def test_a_node_without_a_block_waits_for_its_backlog_only_at_a_normal_end(end, status, waits):
+    output = run(OPENED + end, status=status).partition("---")[2]
+    assert ("waits for the backlog" in output) == waits
 
 
 def test_a_task_of_the_application_cleans_up_before_the_program_ends():
