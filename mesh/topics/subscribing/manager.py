@@ -124,7 +124,7 @@ class SubscriptionManager(Registry):
         if self._closed:
             subscription.end()
             return
-        self._register(subscription)
+        self._register(subscription, is_connected=0 < len(self._connections) == len(self._peers))
         self.interests.add(subscription)
         for connection in self._connections.values():
             connection.subscribe(subscription)
@@ -712,6 +712,7 @@ class SubscriptionManager(Registry):
         self.retained.close()
         self._review_timer.cancel()
         self._unused_timer.cancel()
+        self._slow_read_timer.cancel()
         self.changed.wake_all()
         for subscription in self.subscriptions:
             subscription.end()

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
+from math import inf
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.errors import OptionError
+from covey.timers import EarliestTimer
 
 from ...peer import Peer
 from ..host import AccessPolicy, TopicHost
@@ -17,6 +20,10 @@ from .wills import WillRegistry
 
 if TYPE_CHECKING:
     from ..inbox import Inbox
+
+_QUICK_READ = 0.1
+"""Seconds for which a read over existing connections is not announced. Announcing its start and its end wakes every
+node of the mesh, and matters only to publishers that must expect a connection."""
 
 
 class Registry:
@@ -32,15 +39,21 @@ class Registry:
         self._pattern_bytes = 0
         self._dropped = 0
         """Messages that closed subscriptions dropped."""
+        self._is_announced = False
+        """Whether the node has last announced that it subscribes."""
+        self._slow_read_timer = EarliestTimer(self._announce_slow_read)
 
     @property
     def subscriptions(self) -> Iterable[Inbox[Any]]:
         """All open subscriptions."""
         return self.by_id.values()
 
-    def _register(self, subscription: Inbox[Any]) -> None:
+    def _register(self, subscription: Inbox[Any], *, is_connected: bool) -> None:
+        """Add a subscription. `is_connected` says whether the node has a connection to every publisher."""
         self.check_limits(subscription)
-        if not subscription.is_watch:
+        if subscription.is_snapshot and is_connected and not self._is_announced:
+            self._slow_read_timer.set(asyncio.get_running_loop().time() + _QUICK_READ)
+        elif not subscription.is_watch:
             self._announce(subscription)
         self._pattern_bytes += subscription.matcher.size
         self.by_id[subscription.id] = subscription
@@ -51,17 +64,25 @@ class Registry:
         del self.by_id[subscription.id]
         self._index.remove(subscription)
         self._pattern_bytes -= subscription.matcher.size
-        if not subscription.is_watch and not self._has_message_subscription():
-            self.host.announce_subscribing(subscribes=False)
+        if not self._has_message_subscription():
+            self._slow_read_timer.move(inf)
+            self._set_announced(subscribes=False)
         self._dropped += subscription.dropped
 
     def _announce(self, subscription: Inbox[Any]) -> None:
         """Let new publishers know that they must wait for this node, and for which topics."""
-        if not self._has_message_subscription():
-            self.host.announce_subscribing(subscribes=True)
+        self._set_announced(subscribes=True)
         if subscription.is_snapshot or subscription.is_barrier:
             return  # It wants no future messages.
         self.host.announce_prefix(subscription.matcher.prefix, subscription.matcher.suffix)
+
+    def _announce_slow_read(self) -> None:
+        self._set_announced(subscribes=self._has_message_subscription())
+
+    def _set_announced(self, *, subscribes: bool) -> None:
+        if subscribes != self._is_announced:
+            self._is_announced = subscribes
+            self.host.announce_subscribing(subscribes=subscribes)
 
     def check_limits(self, subscription: Inbox[Any]) -> None:
         """Refuse a subscription for which publishers would disconnect this node.

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from covey.mesh.members.topic_host import NodeTopicHost
 from tests.simulation import simulated
 from tests.simulation.scenarios.test_state import TOPIC, House
 
@@ -105,3 +106,42 @@ async def test_a_node_that_has_only_read_is_no_subscriber_and_misses_nothing(wor
     await asyncio.sleep(10)
     assert await current(reader) is None
     assert "lost" not in caplog.text
+
+
+@simulated
+async def test_only_a_slow_read_over_existing_connections_is_announced(world, tmp_path, monkeypatch):
+    house = House(world, tmp_path)
+    writer, reader = await house.node("writer"), await house.node("reader")
+    await house.publish(writer, 1, keep=True)
+    announced = []
+    announce = NodeTopicHost.announce_subscribing
+
+    def record(host, *, subscribes):
+        announced.append(subscribes)
+        announce(host, subscribes=subscribes)
+
+    monkeypatch.setattr(NodeTopicHost, "announce_subscribing", record)
+    for _ in range(10):
+        assert await current(reader) == 1
+        await asyncio.sleep(0.5)
+    assert announced == [True, False]
+    announced.clear()
+
+    with world.cut(writer.host, reader.host):
+        slow = asyncio.ensure_future(current(reader, timeout=None))
+        await asyncio.sleep(0.3)
+        assert announced == [True]
+    assert await slow == 1
+    assert announced == [True, False]
+    announced.clear()
+
+    async def subscribe_during_a_read():
+        read = asyncio.ensure_future(reader.node.current(TOPIC))
+        await asyncio.sleep(0)
+        async with reader.node.subscribe(TOPIC):
+            assert announced == [True]
+            await read
+            assert announced == [True]
+
+    await reader.run(subscribe_during_a_read())
+    assert announced == [True, False]
