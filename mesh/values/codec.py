@@ -46,6 +46,7 @@ DECODING_ERRORS: Final = (
     RecursionError,
     struct.error,
 )
+_JSON_STARTS = b'{["-0123456789tfn \t\r\n'
 _CACHE_SIZE = 256
 """A program uses few types, but one that creates them at run time must not keep them all alive."""
 _Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
@@ -152,8 +153,9 @@ def find_codec(kind: type) -> _Codec:
 def text_encoding(text: bytes) -> EncodingName:
     """Detect the encoding of user input or `ANY` data: JSON if it is valid, else text if it is UTF-8, else bytes."""
     try:
-        msgspec.json.decode(text)
-        return "json"
+        if text[:1] in _JSON_STARTS:  # An error would cost more than publishing the line.
+            msgspec.json.decode(text)
+            return "json"
     except DECODING_ERRORS:
         pass
     try:

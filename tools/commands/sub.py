@@ -85,6 +85,7 @@ async def print_messages(
     from covey.mesh.topics.pattern import FirstMatch
 
     first_match = FirstMatch(patterns, exact=exact)
+    may_overlap = len(patterns) > 1
     subscriptions = [
         node.subscribe(pattern, exact=exact, max_age=max_age, eager=eager, lookback=not skips_lookback)
         for pattern in patterns
@@ -96,7 +97,7 @@ async def print_messages(
         async for message in subscriptions[place]:
             if printed == count:  # Another subscription has brought the last message.
                 return
-            if first_match.place_of(message.topic) != place:
+            if may_overlap and first_match.place_of(message.topic) != place:
                 continue
             printed += 1
             if as_json:
