@@ -154,17 +154,32 @@ class Configured:
         with suppress(PermissionDenied):  # The certificate has expired.
             for tag in filter(permissions.may_shout_to, set(self._applied.tags) - node.groups):
                 await node.join(tag)
-            for name, serving in self._servings.items():
-                if not serving.is_offered and permissions.allow(Action.OFFER, name):
-                    serving.start()
+            self._start_services()
+
+    def _start_services(self) -> None:
+        """Offer the services that are not offered yet, as far as maintenance and the certificate allow."""
+        if self._applied.maintenance:
+            return
+        permissions = self._permissions
+        for name in self._programs:
+            if not permissions.allow(Action.OFFER, name):
+                continue
+            if name not in self._servings:
+                self._servings[name] = self._node.serve(name, self._handle, drain=self._drain)
+            if not self._servings[name].is_offered:
+                self._servings[name].start()
 
     async def _apply(self, config: AgentConfig) -> None:
         node = self._node
-        others = len(node.own_services) - len(self._offers) - len(self._servings)
+        offered = [serving for serving in self._servings.values() if serving.is_offered]
+        others = len(node.own_services) - len(self._offers) - len(offered)
         config = _combined(self._fixed, config, others)
         # Ports leave first and return last, so that neither a long drain nor a removed port reaches a client.
         if config.maintenance:
             self._set_maintenance(config.maintenance)
+            # The agent keeps running, so there is no reason to cancel a long call, or to wait for it.
+            for serving in offered:
+                serving.pause()
         for tag in config.tags:
             await node.join(tag)
         for tag in set(self._applied.tags) - set(config.tags):
@@ -175,8 +190,7 @@ class Configured:
         await asyncio.gather(*(serving.__aexit__() for serving in removed))
         self._programs = dict(config.programs)
         await self._apply_offers({settings.key: settings for settings in config.offers})
-        for name in config.programs.keys() - self._servings.keys():
-            self._servings[name] = await node.serve(name, self._handle, drain=self._drain).__aenter__()
+        self._start_services()
         self._set_maintenance(config.maintenance)
 
     def _set_maintenance(self, reason: str) -> None:
@@ -220,14 +234,13 @@ def check_config(fixed: AgentConfig, file: str) -> None:
 
 
 def _combined(fixed: AgentConfig, config: AgentConfig, other_services: int = 0) -> AgentConfig:
-    """Return what the command line and the file offer now. Raises OptionError if they exceed the limits of a node."""
+    """Merge the command line and the file. Raises OptionError if they exceed the limits of a node."""
     tags = {*fixed.tags, *config.tags}
     offers = {settings.key: settings for settings in (*config.offers, *fixed.offers)}
     if other_services + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
         limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
         raise OptionError("config", f"an agent can have at most {limits}")
-    programs = {} if config.maintenance else config.programs
-    return AgentConfig(tuple(sorted(tags)), tuple(offers.values()), programs, config.maintenance)
+    return AgentConfig(tuple(sorted(tags)), tuple(offers.values()), config.programs, config.maintenance)
 
 
 def _read(file: str) -> bytes:

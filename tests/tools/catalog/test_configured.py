@@ -112,7 +112,7 @@ async def test_maintenance_withdraws_ports_and_drains_services_until_its_line_is
     async with Node(interface=loopback) as client:
         async with (
             Node(interface=loopback) as node,
-            Configured(node, FIXED, str(file), answer, interval=0.01),
+            Configured(node, FIXED, str(file), answer, interval=0.01, drain=0),
         ):
             await until(lambda: states() == [("up", "")] * 2)
             call = asyncio.create_task(client.call("hi", b""))
@@ -121,11 +121,12 @@ async def test_maintenance_withdraws_ports_and_drains_services_until_its_line_is
             await until(lambda: states() == [("maintenance", "new disk")] * 2)
             assert await client.find("web") == prometheus_targets(client.instances()) == []
             await until(lambda: "hi" not in node.own_services)
-            may_end.set()
-            assert await call == b"done"
 
+            # The running call outlasts `drain`, and does not delay the return.
             file.write_text(usual)
             await until(lambda: states() == [("up", "")] * 2 and "hi" in node.own_services)
+            may_end.set()
+            assert await call == b"done"
             assert await client.call("hi", b"") == b"done"
             file.write_text(f"maintenance = 'reboot'\n{usual}")
             await until(lambda: states() == [("maintenance", "reboot")] * 2)
