@@ -388,6 +388,16 @@ async def test_the_headline_counts_the_ports_that_are_down(browser: Browser) -> 
         await page.until(f"{verdict} == 'All 2 nodes are healthy'")
 
 
+async def test_the_reason_for_maintenance_stays_while_its_machine_is_off(browser: Browser) -> None:
+    node = WatchingNode([peer()])
+    ports = [instance(name, "10.0.0.1", 1, state="maintenance") for name in ("db", "web")]
+    node.offered = [replace(port, reason="new disk") for port in ports]
+    async with serve(node) as url:
+        page = await browser.open(url)
+        await shows(page, "#note", "maintenance")
+        assert (await text(page, "#note")).count("attic is in maintenance: new disk.") == 1
+
+
 async def test_a_hung_agent_does_not_look_live(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     async with serve(fake_mesh(5, 5)) as url:
         page = await browser.open(url)

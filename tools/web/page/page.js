@@ -243,6 +243,14 @@ function showTroubles(troubled) {
   for (const button of box.children) if (button.node) setText(button.lastChild, troubleOf(button.node));
 }
 
+/** Return a sentence for each machine in maintenance. Only its ports tell of one that is switched off. */
+function maintenanceNotes() {
+  const reasons = new Map();
+  for (const offer of mesh.offers) if (offer.state === "maintenance") reasons.set(offer.node, [offer.machine, offer.reason]);
+  for (const node of mesh.members) if (node.maintenance) reasons.set(node.uuid, [node.machine, node.maintenance]);
+  return [...reasons.values()].map(([machine, reason]) => `${machine} is in maintenance: ${sanitizeLine(reason)}.`);
+}
+
 function showHealth(troubled) {
   const members = mesh.members, well = members.filter((node) => healthOf(node) === "well").length, verdict = element("verdict");
   const ports = mesh.offers.length, failed = mesh.offers.filter(isDown), down = failed.length;
@@ -262,9 +270,8 @@ function showHealth(troubled) {
   const ends = expiring.slice(0, MAX_ON_PHONES).map((node) => `${node.name} in ${formatDuration(Math.max(0, node.ends - mesh.now))}`);
   const further = expiring.length > ends.length ? ` and ${expiring.length - ends.length} more` : "";
   const renewal = ends.length && `Certificates expire soon: ${ends.join(", ")}${further}. Renew them with covey authority renew.`;
-  const maintenance = members.filter((node) => node.maintenance).map((node) => `${node.machine} is in maintenance: ${sanitizeLine(node.maintenance)}.`);
   const pause = isPaused && `Paused: this is the state at ${formatTime(mesh.now)}.`;
-  const notes = [pause, ...maintenance, renewal, isAlone && advice, mesh.self.trust === "open" && open, mesh.self.hears !== "everything" && restriction].filter(Boolean);
+  const notes = [pause, ...maintenanceNotes(), renewal, isAlone && advice, mesh.self.trust === "open" && open, mesh.self.hears !== "everything" && restriction].filter(Boolean);
   setText(element("note"), notes.join(" "));
   element("note").hidden = !notes.length;
   showTroubles(troubled);
