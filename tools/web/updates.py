@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
 from covey import timers
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.catalog.wire import PREFIX as PORT_PREFIX
 from covey.mesh.node import Node
@@ -38,7 +39,6 @@ LINGER = 10.0
 """Seconds for which updates continue after the last page is closed, in case it is reloaded."""
 MAX_PAGES = 100
 """The pages that may be open at once. Each holds a connection, and is sent every update."""
-_MAX_MACHINES = 20_000
 _MAX_TOPICS = 5000
 """A page shows at most this many topics, the most recently published ones. A browser would become sluggish with a table
 of all that a mesh can have."""
@@ -81,9 +81,9 @@ class PageUpdates:
         """Short identifiers of the nodes on the page."""
         self._linked: Set[tuple[str, str]] = frozenset()
         """The links on the page, by the identifiers of sender and receiver."""
-        self._machines: dict[str, str] = {}
+        self._machines: BoundedTable[str, str] = BoundedTable(2 * MAX_NODES)
         """Names of machines by address or node, as reported by their nodes."""
-        self._topics: dict[tuple[UUID, str, str], str] = {}
+        self._topics: BoundedTable[tuple[UUID, str, str], str] = BoundedTable(2 * _MAX_TOPICS)
         """Identifiers of topics, by publisher, name and `held`. They stay valid if a page is paused and resumed."""
         self._last_rows: dict[str, tuple[TopicTraffic, Row]] = {}
         """Traffic and row of each topic at the last update."""
@@ -244,8 +244,6 @@ class PageUpdates:
     def _machine(self, peer: Peer, about: NodeTraffic | None) -> str:
         """Return the name of a peer's machine, as reported by any node that runs on it; otherwise the address."""
         host = _host(peer.endpoint)
-        if len(self._machines) > _MAX_MACHINES:
-            self._machines.clear()
         if about is not None:
             self._machines[str(peer.uuid)] = about.machine
             self._machines[host] = about.machine
@@ -302,8 +300,6 @@ class PageUpdates:
         if len(topics) > _MAX_TOPICS:
             topics = nlargest(_MAX_TOPICS, topics, key=lambda topic: topic.published)
         keys = [(topic.publisher.uuid, topic.topic, topic.held) for topic in topics]
-        if len(self._topics) > 4 * _MAX_TOPICS:
-            self._topics = {key: self._topics[key] for key in keys if key in self._topics}
         former = self._last_rows
         self._last_rows = {}
         for key, traffic in zip(keys, topics, strict=True):
@@ -357,6 +353,7 @@ class PageUpdates:
             f"{instance.name} {instance.machine} {instance}": {
                 "name": instance.name,
                 "machine": instance.machine,
+                "node": str(instance.node),
                 "address": str(instance),
                 "state": instance.state,
                 "reason": instance.reason,

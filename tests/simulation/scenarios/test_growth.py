@@ -13,6 +13,8 @@ import pytest
 
 import covey
 from covey.bounded import MAX_NODES, MAX_SENDERS, BoundedTable, NodeTable
+from covey.tools.web.status import Status
+from covey.tools.web.updates import PageUpdates
 from tests.simulation import simulated
 from tests.simulation.meshes import SEED
 from tests.simulation.mqtt.site import Device, start_broker
@@ -32,6 +34,8 @@ OTHER_LIMITS = {
     "mesh.topics.storage.store._MAX_DEPARTED": 1,
     "mesh.topics.state.withdrawals._MAX_BYTES": 500,
     "mqtt.exchange.retention.reversals.MAX_DEATHS": REMEMBERED,
+    "tools.web.status._MAX_EVENTS": REMEMBERED,
+    "tools.web.updates._MAX_TOPICS": REMEMBERED,
 }
 """The limits in bytes or seconds, and those that are sized for topics or messages, scaled down too."""
 CONTAINERS = dict, list, set, frozenset, deque, bytearray
@@ -99,7 +103,8 @@ def census(roots):
 
 def measure(world, process):
     tasks = [task for task, owner in world.loop.tasks.items() if owner is process]
-    entries = census([(process.node, "Node"), *((task, "a task") for task in tasks)])
+    # A task itself belongs to the simulator, so the walk starts at its coroutine.
+    entries = census([(process.node, "Node"), *((task.get_coro(), "a task") for task in tasks)])
     return entries + Counter(tasks=len(tasks), sockets=len(process.sockets))
 
 
@@ -109,6 +114,17 @@ async def read(process, stream):
             pass
 
     process.run(drain(await process.enter(stream)))
+
+
+async def show_page(node):
+    """Do what an agent does while its status page is open."""
+    status = Status(node, "secret", ())
+    updates = PageUpdates(node, status, show_values=True, every=5)
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(status.follow())
+        tasks.create_task(updates.run())
+        async for _ in updates.changes():
+            pass
 
 
 async def start_site(world, lan, folder, options):
@@ -123,8 +139,7 @@ async def start_site(world, lan, folder, options):
             await read(subscriber, subscriber.call(subscriber.node.subscribe, pattern, latest=latest))
     await provider.enter(provider.node.serve("echo", lambda call: call.value))
     await provider.run(provider.node.publish("settings", 1, keep=True))
-    await watcher.enter(watcher.call(watcher.node.traffic))
-    await read(watcher, watcher.call(watcher.node.events))
+    watcher.run(show_page(watcher.node))
     await keeper.enter(keeper.call(keeper.node.keeper, "jobs/**", folder / "jobs.db"))
     broker = await start_broker(world, lan, "broker", **options)
     clients = world.host("clients", lan).process()
