@@ -300,10 +300,11 @@ def test_ctrl_c_in_a_stream_loses_and_repeats_nothing(on_covey):
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         while reader.is_alive():
             try:
-                signal.setitimer(signal.ITIMER_REAL, 0.003)
+                # Python handles a signal that comes just before a system call only after it, so the timer repeats.
+                signal.setitimer(signal.ITIMER_REAL, 0.003, 5)
                 zmq.proxy(front, back)
             except KeyboardInterrupt:
-                pass
+                signal.setitimer(signal.ITIMER_REAL, 0)
         assert arrived == messages
         for socket in front, source, back, sink:
             socket.close(linger=60_000)

@@ -62,3 +62,26 @@ def test_the_default_rate_is_that_of_libzmq(backend):
     assert (
         backend.run("with zmq.Context() as context, context.socket(zmq.PUB) as pub: print(pub.rate)") == "100"
     )
+
+
+def test_a_sender_that_is_preempted_between_two_messages_is_still_found(on_covey):
+    program = """
+    from covey.transports.stream import StreamLink
+
+    notify = StreamLink._notify_drained
+    StreamLink._notify_drained = lambda link: (time.sleep(0.05), notify(link))
+    with zmq.Context() as context, context.socket(zmq.PUSH) as push, context.socket(zmq.PULL) as pull:
+        push.sndbuf = 65536
+        push.linger = 0
+        pull.bind("inproc://results")
+        push.connect("inproc://results")
+        for _ in range(4):
+            push.send(bytes(2_000_000))
+        pull.recv()
+        count = 1
+        while pull.poll(0):
+            pull.recv()
+            count += 1
+        print(count)
+    """
+    assert on_covey.run(program) == "4"

@@ -40,10 +40,15 @@ class SocketLoop(Loop):
 
     def remove_writer(self, fd: FileDescriptorLike) -> bool:
         """Undo `add_writer`."""
-        self._blocked.discard(fd)
+        if fd in self._blocked:
+            self._blocked.remove(fd)
+            # The link writes its next messages after this call. A receiver must find the loop until it has.
+            self.call_soon(self._unlist_if_drained)
+        return super().remove_writer(fd)
+
+    def _unlist_if_drained(self) -> None:
         if not self._blocked:
             _blocked_loops.discard(self)
-        return super().remove_writer(fd)
 
     def peers_with_unsent(self) -> list[SocketLoop]:
         """Return the loops of the other sockets that share an endpoint with this one, and hold messages."""
