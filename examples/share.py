@@ -3,7 +3,7 @@
     python examples/share.py share model.bin
     python examples/share.py fetch model.bin /srv/model.bin
 
-The machines must be in one mesh: run `covey invite --new` on one, and `covey join CODE` on the others.
+The machines must be in one mesh: run `covey invite` on one, and `covey join CODE` on the others.
 
 Each receiver asks for the blocks that it lacks, and the sender publishes the blocks that anyone has asked for. So a
 receiver may start late, lose its network or be restarted. PATH appears only when every block has the right SHA-256.
