@@ -33,6 +33,7 @@ from ..log.frames import Data, Join, Leave, ReceiverReport, encode
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
 from ..publishing.progress import has_unsent
+from ..publishing.recipient import MAX_WAITED_BYTES
 from ..publishing.session import Session
 from ..wire import LARGE
 from . import tuning
@@ -67,6 +68,13 @@ def _is_private(batch: Batch) -> bool:
     return batch.retention is Retention.FIXED and batch.reason is not Reason.EVICTED
 
 
+def _is_full_of_waited(cursor: Cursor) -> bool:
+    """Return whether `wait=True` messages fill a cursor, and no other message waits among them."""
+    if cursor.latest or cursor.waited_bytes < MAX_WAITED_BYTES:
+        return False
+    return all(batch.retention is Retention.WAITED for batch in cursor.unsent)
+
+
 class Seat:
     """One subscription's place in a feed. Implements `session.Seat`, and is its cursor's `Outlet` once admitted."""
 
@@ -86,6 +94,11 @@ class Seat:
     def is_admitted(self) -> bool:
         """Whether it gets the frames of the feed."""
         return self.receiver.first_frame is not None
+
+    @property
+    def received(self) -> int:
+        """The number of the first datagram that the receiver lacks."""
+        return self.receiver.received
 
     @property
     def is_drained(self) -> bool:
@@ -163,6 +176,8 @@ class Feed:
         """When the last attempt to send ended, if it left frames unsent."""
         self._starved_for = 0.0
         """Seconds in which frames have waited while the link had room, minus those in which the link was busy."""
+        self._paces_publisher = False
+        """Whether the publisher waits for the slowest receiver anyway, so that copies would make nobody faster."""
         self._timer: asyncio.TimerHandle | None = None
         self._late_ticks = 0
         """How much later than planned the last tick came."""
@@ -426,7 +441,7 @@ class Feed:
         """Account for the time since the last attempt to send."""
         if self._waiting_since is None:
             self._starved_for = 0.0
-        elif self._sockets.is_busy:  # The receivers' connections would have waited for a busy link too.
+        elif self._paces_publisher or self._sockets.is_busy:  # The connections would have waited too.
             self._starved_for = max(0.0, self._starved_for - (now - self._waiting_since))
         else:
             self._starved_for += now - self._waiting_since
@@ -489,7 +504,10 @@ class Feed:
             seat = self.seats[receiver]
             receiver.shares_port = len(seat.session.patterns) > 1
             receiver.awaits_backlog = self.age > tuning.REVIEW_INTERVAL and not seat.is_drained
-        can_send = self.state is FeedState.SENDING and not self._sockets.current.is_blocked
+        self._paces_publisher = self.cursor is not None and _is_full_of_waited(self.cursor)
+        is_sending = self.state is FeedState.SENDING and not self._sockets.current.is_blocked
+        # A publisher that waits for the slowest receiver would have nothing more for the others if that one left.
+        can_send = is_sending and not self._paces_publisher
         is_link_busy = bool(lagging) and self._sockets.is_busy
         for receiver in self.sender.tick(ticks, can_send=can_send, is_link_busy=is_link_busy):
             if receiver in self.seats:

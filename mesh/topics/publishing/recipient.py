@@ -139,13 +139,17 @@ class Recipient(CursorOwner, ABC):
         """Return whether its program has stopped reading, although its machine still answers."""
         link = None if self.pipe is None else self.pipe.link
         if self.pipe is not None and isinstance(link, StreamLink):
-            delivered = delivered_by(self.pipe)
+            delivered = self._progress(self.pipe)
             if delivered != self._delivered or link.is_retransmitting:
                 self._delivered = delivered
                 self._delivered_at = monotonic()
         elif not self.is_counted:
             return False
         return monotonic() >= self._delivered_at + FROZEN_AFTER
+
+    def _progress(self, pipe: Pipe) -> int:
+        """Return a number that changes whenever its machine has taken more data."""
+        return delivered_by(pipe)
 
     def write(self, frame: Message) -> None:
         """Add a frame to the next `flush`, ahead of all unsent batches."""

@@ -55,6 +55,11 @@ class Seat(Protocol):
 
     cursor: Cursor
 
+    @property
+    def received(self) -> int:
+        """The number of the first datagram that the receiver lacks."""
+        ...
+
     def handle_report(self, report: ReceiverReport) -> None:
         """Handle the receiver's progress."""
         ...
@@ -245,6 +250,10 @@ class Session(Recipient):
             self._on_interest(self, frame[1:])
         elif frame[0] == Kind.DIRECT:
             self._content.stored.handle_direct(self, frame)
+
+    def _progress(self, pipe: Pipe) -> int:
+        """Count multicast too, because the connection of a feed's receiver is idle."""
+        return super()._progress(pipe) + (0 if self.seat is None else self.seat.received)
 
     def leave_feed(self, cursor: Cursor | None = None) -> None:
         """Take a subscription, or any, out of its feed, because its batches are about to differ from the feed's."""

@@ -126,6 +126,30 @@ def test_a_feed_gives_up_if_the_publisher_blocks_and_names_the_remedy(log):
     assert "net.core.rmem_max" in log.text
 
 
+def upload(megabytes):
+    return Stream(size=1 << 20, count=1, burst=megabytes, wait=True)
+
+
+@pytest.mark.parametrize(
+    "subscribers",
+    [[Subscriber(port=200)] * 4, [Subscriber(work=work) for work in (0.03, 0.05, 0.08, 0.1)]],
+    ids=["slow ports", "slow processors"],
+)
+def test_subscribers_that_pace_an_upload_keep_their_feed(subscribers):
+    assert run(Scenario((upload(80),), tuple(subscribers), 1000), multicast=True).copies < 1.6
+
+
+def test_a_subscriber_that_paces_an_upload_does_not_delay_other_topics():
+    streams = upload(24), Stream("t/b", 100, count=60)
+    tested = run(Scenario(streams, (Subscriber(port=20), *[FAST] * 4), 1000), multicast=True)
+    assert all(outcome.arrival("t/b", 20) < 2 for outcome in tested.outcomes[1:])
+
+
+def test_an_upload_by_multicast_does_not_run_ahead_of_its_link():
+    tested = run(Scenario((upload(40),), (FAST,) * 4, uplink=20), multicast=True)
+    assert tested.published["t/a"][-1] > tested.outcomes[0].arrival("t/a", 18)
+
+
 def test_only_subscriptions_with_the_same_topics_share_a_feed(log):
     streams = [Stream("t/a", 11_000), Stream("t/b", 10_000)]
     tested = check(streams, [Subscriber("t/a"), *[FAST] * 5])
