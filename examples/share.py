@@ -229,9 +229,14 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.command == "share" and not arguments.path.is_file():
         parser.error(f"{arguments.path} is not a file")
-    if arguments.command == "fetch" and (arguments.path.is_dir() or not arguments.path.parent.is_dir()):
-        parser.error("PATH must name a file in an existing folder")
+    if arguments.command == "fetch" and not may_replace(arguments.path):
+        parser.error("PATH must name a regular file in an existing folder")
     return arguments
+
+
+def may_replace(path: Path) -> bool:
+    """Return whether a file may get this name. Renaming would destroy a device such as /dev/null."""
+    return path.is_file() if path.exists() else path.parent.is_dir()
 
 
 async def main(arguments: argparse.Namespace) -> None:

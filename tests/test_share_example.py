@@ -1,5 +1,6 @@
 """`examples/share.py` delivers the right bytes, or no file at all."""
 
+import os
 import random
 import sys
 from pathlib import Path
@@ -100,3 +101,12 @@ async def test_an_empty_file_arrives_and_an_unknown_name_times_out(lan, tmp_path
     assert "no machine of this mesh shares model.bin" in fetching.errors()
     await cluster.share()
     await cluster.expect_copy(await cluster.fetch())
+
+
+@pytest.mark.parametrize("create", [os.mkdir, os.mkfifo])
+async def test_only_a_regular_file_is_replaced(lan, tmp_path, create):
+    cluster = Cluster(lan, tmp_path)
+    create(cluster.copy())
+    fetching = await cluster.fetch(0, "--timeout", "0.1")
+    assert await fetching.wait() == 2
+    assert "regular file" in fetching.errors()
