@@ -68,9 +68,9 @@ def _is_private(batch: Batch) -> bool:
     return batch.retention is Retention.FIXED and batch.reason is not Reason.EVICTED
 
 
-def _is_full_of_waited(cursor: Cursor) -> bool:
-    """Return whether `wait=True` messages fill a cursor, and no other message waits among them."""
-    if cursor.latest or cursor.waited_bytes < MAX_WAITED_BYTES:
+def _is_upload(cursor: Cursor | None) -> bool:
+    """Return whether a cursor has unsent `wait=True` messages that it may not skip, and no others."""
+    if cursor is None or cursor.latest or not cursor.unsent:
         return False
     return all(batch.retention is Retention.WAITED for batch in cursor.unsent)
 
@@ -177,7 +177,7 @@ class Feed:
         self._starved_for = 0.0
         """Seconds in which frames have waited while the link had room, minus those in which the link was busy."""
         self._paces_publisher = False
-        """Whether the publisher waits for the slowest receiver anyway, so that copies would make nobody faster."""
+        """Whether the receivers have made the publisher wait during the current upload."""
         self._timer: asyncio.TimerHandle | None = None
         self._late_ticks = 0
         """How much later than planned the last tick came."""
@@ -504,10 +504,11 @@ class Feed:
             seat = self.seats[receiver]
             receiver.shares_port = len(seat.session.patterns) > 1
             receiver.awaits_backlog = self.age > tuning.REVIEW_INTERVAL and not seat.is_drained
-        self._paces_publisher = self.cursor is not None and _is_full_of_waited(self.cursor)
+        is_full = self.cursor is not None and self.cursor.waited_bytes >= MAX_WAITED_BYTES
+        self._paces_publisher = (is_full or self._paces_publisher) and _is_upload(self.cursor)
         is_sending = self.state is FeedState.SENDING and not self._sockets.current.is_blocked
         # A publisher that waits for the slowest receiver would have nothing more for the others if that one left.
-        can_send = is_sending and not self._paces_publisher
+        can_send = is_sending and not (is_full and self._paces_publisher)
         is_link_busy = bool(lagging) and self._sockets.is_busy
         for receiver in self.sender.tick(ticks, can_send=can_send, is_link_busy=is_link_busy):
             if receiver in self.seats:

@@ -139,6 +139,10 @@ def test_subscribers_that_pace_an_upload_keep_their_feed(subscribers):
     assert run(Scenario((upload(80),), tuple(subscribers), 1000), multicast=True).copies < 1.6
 
 
+def test_equally_slow_subscribers_get_the_end_of_an_upload_by_multicast():
+    assert run(Scenario((upload(24),), (Subscriber(work=0.2),) * 4, 1000), multicast=True).copies < 1.2
+
+
 def test_a_subscriber_that_paces_an_upload_does_not_delay_other_topics():
     streams = upload(24), Stream("t/b", 100, count=60)
     tested = run(Scenario(streams, (Subscriber(port=20), *[FAST] * 4), 1000), multicast=True)
