@@ -85,3 +85,19 @@ def test_a_sender_that_is_preempted_between_two_messages_is_still_found(on_covey
         print(count)
     """
     assert on_covey.run(program) == "4"
+
+
+def test_threads_may_bind_while_others_create_and_close_sockets(backend):
+    program = """
+    from concurrent.futures import ThreadPoolExecutor
+
+    def work(number):
+        with context.socket(zmq.PAIR) as sock:
+            sock.linger = 0
+            (sock.bind if number % 2 else sock.connect)(f"inproc://{number // 2}")
+
+    sys.setswitchinterval(1e-5)
+    with zmq.Context() as context, ThreadPoolExecutor(6) as pool:
+        print(len([*pool.map(work, range(400))]))
+    """
+    assert backend.run(program) == "400"

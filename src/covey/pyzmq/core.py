@@ -291,29 +291,28 @@ class Core(BlockingSocket[Socket]):
 
     def _connect_waiting(self, local: str) -> None:
         """Connect the sockets that wait for an `inproc://` endpoint. In libzmq, that is done when `bind` returns."""
-        others = [core for core in [*self.context_state.sockets] if isinstance(core, Core)]
+        # The context also lists sockets that other threads are still creating.
+        others = [core for core in [*self.all.values()] if local in core.loop.inproc_endpoints]
         waiting = [(core, pipe) for core in others for pipe in core._redial(local)]
         deadline = monotonic() + _INPROC_CONNECT_TIMEOUT
         while waiting and monotonic() < deadline:
             for core in dict.fromkeys(core for core, _ in waiting):
                 core.loop.run_pending()
                 self.loop.run_pending()
-            waiting = [(core, pipe) for core, pipe in waiting if not core._has_greeted(pipe)]
+            waiting = [(core, pipe) for core, pipe in waiting if core._is_connecting(pipe)]
             if waiting:
                 sleep(_HANDSHAKE_POLL_INTERVAL)
         self.loop.run_pending()
 
     def _redial(self, local: str) -> list[Pipe]:
         """Make the pipes that wait for an endpoint try again now, and return them."""
-        if self.is_closed or local not in self.loop.inproc_endpoints:
-            return []
-        with self.loop:
-            return self.socket.redial(local)
+        with self.loop:  # Another thread may be closing the socket.
+            return [] if self.is_closed or self.loop.is_closed() else self.socket.redial(local)
 
-    def _has_greeted(self, pipe: Pipe) -> bool:
-        """Return whether a pipe has completed its handshake, after which it sends its subscriptions at once."""
+    def _is_connecting(self, pipe: Pipe) -> bool:
+        """Return whether a pipe has yet to complete its handshake, after which it sends its subscriptions at once."""
         with self.loop.lock:
-            return pipe.link is not None
+            return pipe.link is None and not self.is_closed
 
     def connect(self, endpoint: str) -> None:
         """Connect to an endpoint."""
