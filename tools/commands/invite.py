@@ -14,6 +14,7 @@ import click
 from click.core import ParameterSource
 from msgspec.structs import replace
 
+from covey.errors import KeyFileError
 from covey.mesh.environment import TEST_INTERFACES, in_test_network, load_credentials, read_trust
 from covey.mesh.port_range import PortRange, read_ports
 from covey.mesh.trust.choice import TrustOptions, chosen_mode
@@ -29,6 +30,7 @@ from covey.security.member_files import (
     secret_path,
     seeds_in,
     stored_modes,
+    stores,
 )
 from covey.security.own_secret import make_membership
 from covey.security.secret import Secret
@@ -57,7 +59,7 @@ from covey.tools.pairing.invitation import Invitation, Unconfirmed
 from covey.tools.pairing.seeds import SeedRendezvous
 from covey.tools.passphrases import Passphrases, passphrase_options
 from covey.tools.signals import run_interruptible
-from covey.tools.stores import report_access, store_options
+from covey.tools.stores import report_access, report_other_secrets, store_options
 
 _CODE_LIFETIME = 600.0
 """Seconds for which a code is valid."""
@@ -249,19 +251,38 @@ def _replace_secret(given: str | None, mesh: str, store: Store) -> Secret:
             _refuse_other_membership(mesh)
         return _new_secret(given, mesh, store)
     secret = Secret.generate()
-    with locked(os.path.dirname(os.path.abspath(path))):
-        backup = path + backup_suffix([path])
-        # The file is overwritten, not moved: it keeps its owner, and no starting node finds it missing.
-        Secret.load(path).save(backup)
-        secret.save(path, overwrite=True)
-    write_notice(f"replaced the secret of {mesh}: {path}; the old one is in {backup}")
+    former = _overwrite_secret(path, mesh, secret)
+    if given is None:
+        _replace_copies(mesh, former, secret)
     write_notice(
         f"each machine that stays needs the new one: {_join_command('CODE', store=store, replaces=True)}; "
         f"for further codes: covey invite{_source_options(given, mesh, store)}"
     )
     if given is None:
         report_access(store, mesh)
+        report_other_secrets(mesh, secret)
     return secret
+
+
+def _overwrite_secret(path: str, mesh: str, secret: Secret) -> Secret:
+    """Write a secret to a file, and keep a backup; return the former secret."""
+    with locked(os.path.dirname(os.path.abspath(path))):
+        backup = path + backup_suffix([path])
+        # The file is overwritten, not moved: it keeps its owner, and no starting node finds it missing.
+        former = Secret.load(path)
+        former.save(backup)
+        secret.save(path, overwrite=True)
+    write_notice(f"replaced the secret of {mesh}: {path}; the old one is in {backup}")
+    return former
+
+
+def _replace_copies(mesh: str, former: Secret, secret: Secret) -> None:
+    """Replace this machine's other copies of a secret, as far as this user may. Each would let former members in."""
+    for store in stores():
+        path = os.path.join(store.folder(mesh), SECRET_FILE)
+        with suppress(KeyFileError, OSError):
+            if Secret.load(path) == former:
+                _overwrite_secret(path, mesh, secret)
 
 
 def _refuse_other_membership(mesh: str) -> None:

@@ -44,7 +44,7 @@ from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mes
 from covey.tools.output import show_fields, write_json, write_line, write_notice
 from covey.tools.pairing.code import Code, normalized
 from covey.tools.passphrases import Passphrases, passphrase_options
-from covey.tools.stores import report_access, store_options
+from covey.tools.stores import report_access, report_other_secrets, store_options
 
 if TYPE_CHECKING:
     from covey.tools.pairing.exchange import NewMember
@@ -139,29 +139,16 @@ def _report_joined(joined: NewMember, store: Store, *, replace: bool, as_json: b
         if joined.former:
             write_notice(f"the previous membership was moved to {printable(joined.former)}")
         write_line(printable(f"{store.holder} is a member of the mesh {joined.mesh!r}"))
-    if replace:
-        _report_remaining_access(joined)
+    had_authority = joined.former and not os.path.basename(joined.former).startswith(SECRET_FILE)
+    # Running nodes follow only from one secret to another.
+    if replace and (joined.trust != "secret" or had_authority):
+        report_restart(joined.mesh)
     report_access(store, joined.mesh)
+    # Only the first code after a replacement is printed with --replace.
+    if joined.trust == "secret":
+        report_other_secrets(joined.mesh, Secret.load(joined.path))
     if not as_json:
         write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
-
-
-def _report_remaining_access(joined: NewMember) -> None:
-    """Say where former members still have access after a membership was replaced."""
-    from covey.tools.pairing.exchange import different_memberships, replace_command
-
-    had_authority = joined.former and not os.path.basename(joined.former).startswith(SECRET_FILE)
-    if joined.trust != "secret" or had_authority:  # Running nodes follow only from one secret to another.
-        report_restart(joined.mesh)
-    if joined.trust != "secret":
-        return
-    for store in different_memberships(joined.mesh, Secret.load(joined.path)):
-        write_notice(
-            printable(
-                f"{store.holder} may still have the old secret, which lets former members in; "
-                f"with a new code, replace it too: {replace_command(store)}"
-            )
-        )
 
 
 def _folder_options(command: Any) -> Any:

@@ -90,6 +90,15 @@ async def test_join_refuses_to_replace_another_membership_than_the_one_in_use(ma
     assert not (tmp_path / "cellar/covey").exists()
 
 
+async def test_join_names_the_machines_membership_that_it_hides(machine, tmp_path):
+    path = Path(os.environ["COVEY_SYSTEM_DIR"], "lab", "secret")
+    path.parent.mkdir(parents=True)
+    covey.Secret.generate().save(path)
+    _, (code,) = await invite(machine, "--new", "--mesh", "lab", "--secret-file", str(tmp_path / "new"))
+    status, _, errors = await outcome(await machine("cellar", "join", code))
+    assert (status, "sudo covey join CODE --replace --system" in errors) == (0, True)
+
+
 async def test_a_wrong_code_invalidates_the_invitation(machine, tmp_path):
     inviting, (code,) = await invite(machine, "--new", "--mesh", "lab")
     number, *words = code.split("-")
@@ -127,6 +136,27 @@ async def test_new_with_replace_replaces_the_secret_and_keeps_a_backup(machine, 
     assert "covey join CODE --replace" in (await outcome(inviting))[2]
     assert covey.Secret.load(tmp_path / "cellar/covey/lab/secret") == covey.Secret.load(path) != former
     assert [covey.Secret.load(backup) for backup in path.parent.glob("secret.*")] == [former]
+
+
+@pytest.mark.parametrize("is_copy", [True, False])
+@pytest.mark.parametrize("is_system", [True, False])
+async def test_a_new_secret_replaces_its_copies_and_names_other_memberships(
+    machine, tmp_path, is_system, is_copy
+):
+    paths = [tmp_path / "kitchen/covey/lab/secret", Path(os.environ["COVEY_SYSTEM_DIR"], "lab", "secret")]
+    selected, other = reversed(paths) if is_system else paths
+    former = covey.Secret.generate()
+    second = former if is_copy else covey.Secret.generate()
+    for path, secret in ((selected, former), (other, second)):
+        path.parent.mkdir(parents=True)
+        secret.save(path)
+    inviting, (code,) = await invite(
+        machine, "--new", "--replace", "--mesh", "lab", *["--system"] * is_system
+    )
+    await outcome(await machine("cellar", "join", code))
+    assert ("replace it too" in (await outcome(inviting))[2]) == (not is_copy)
+    assert covey.Secret.load(selected) != former
+    assert covey.Secret.load(other) == (covey.Secret.load(selected) if is_copy else second)
 
 
 @pytest.mark.parametrize(
