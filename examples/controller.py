@@ -29,9 +29,8 @@ async def main():
                 print(f"left:    {label(previous[key])}", flush=True)
             for key, instance in instruments.items():
                 state = properties(instance).get("state")
-                if (
-                    key not in previous
-                ):  # A real controller would connect to instance.address and instance.port.
+                if key not in previous:
+                    # A real controller would now connect to instance.address and instance.port.
                     print(f"arrived: {label(instance)}: {state}", flush=True)
                 elif (instance.address, instance.tags) != (previous[key].address, previous[key].tags):
                     print(f"changed: {label(instance)}: {state}", flush=True)
