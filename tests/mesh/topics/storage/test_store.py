@@ -660,6 +660,20 @@ def runs_of_a_job(count: int, **others: Any) -> list[StoredMessage]:
     return [message("job", number, uuid=UUID(int=number), **others) for number in range(1, count + 1)]
 
 
+def test_storing_and_confirming_a_value_reads_none_of_the_earlier_runs(tmp_path: Path) -> None:
+    def steps_after(count: int) -> int:
+        steps = []
+        *earlier, last = runs_of_a_job(count, encoding=KEEP)
+        with opened(tmp_path / f"{count}.db") as store:
+            store.add(earlier)
+            store._database.set_progress_handler(lambda: steps.append(1), 10)
+            store.add([last])
+            assert store.has_stored("job", last.uuid, last.published)
+            return len(steps)
+
+    assert steps_after(3000) < 2 * steps_after(10)
+
+
 def test_recent_history_matches_none_of_the_earlier_runs(tmp_path: Path) -> None:
     runs = [replace(run, sent=run.sent + 1000 * run.published) for run in runs_of_a_job(500)]
     matched = []
