@@ -420,7 +420,8 @@ class Offer:
     def _addresses_changed(self) -> None:
         """Stop announcing lost addresses. New ones are announced once their check has passed."""
         hosts = self._hosts
-        lost = [host for host in self._passing if host not in hosts]
+        # Loopback only stands in while the machine has no other address.
+        lost = [host for host in self._passing if host not in hosts and not wire.is_loopback(host)]
         self._health = {host: self._health.get(host) or _Health() for host in hosts}
         if self._settings.check == "none":
             for health in self._health.values():

@@ -82,9 +82,14 @@ async def test_an_offer_says_that_its_address_is_gone(lan, caplog):
             with socket.socket() as server:
                 server.bind(("", 8080))
                 server.listen()
-                async with node.offer("web", 8080):
+                async with node.offer("web", 8080) as offer:
                     host.shell("ip addr flush dev eth0")
                     await until(lambda: f"is down: its address {host.address} is gone" in caplog.text)
+                    await until(lambda: offer.is_healthy)
+                    caplog.clear()
+                    host.shell(f"ip addr add {host.address}/24 dev eth0")
+                    await until(lambda: "is up" in caplog.text)
+                    assert "127.0.0.1 is gone" not in caplog.text
 
 
 @pytest.mark.parametrize(("expired", "warns"), [(600, False), (601, True)])
