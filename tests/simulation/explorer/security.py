@@ -60,7 +60,7 @@ class SharedSecret(Open):
         successor = Successor(os.urandom(32), begins, begins + _DAY)
         for path in (self._folder / f"{name}.secret" for name in names):
             secret = covey.Secret.load(path)
-            secret.succeed(successor, begins)
+            secret.succeed(successor, time.time())
             secret.save(path, overwrite=True)
             # The real clock may not have ticked since the last change.
             os.utime(path, ns=(time.time_ns(),) * 2)
