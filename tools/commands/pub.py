@@ -261,9 +261,9 @@ async def publish_all(
     async for lines in messages:
         for encoding, group in groupby(lines, text_encoding):
             run = list(group)
-            if keep:
+            if keep or len(run) == 1:  # `publish_many` keeps nothing, and is slower for one line.
                 for line in run:
-                    receivers = await node.publish(topic, line, keep=True, wait=wait, encoding=encoding)
+                    receivers = await node.publish(topic, line, keep=keep, wait=wait, encoding=encoding)
             else:
                 receivers = await node.publish_many(topic, run, wait=wait, encoding=encoding)
             if receivers < previous:
