@@ -41,6 +41,9 @@ _MAX_CALLS = 120
 _MAX_MESSAGES = 8000
 _MAX_RETAINED = 600
 _MAX_BURSTS = 120
+_SECRET = bytes(range(32))
+"""Both versions must encrypt, whatever their defaults are."""
+_PRELOADING_TIME = 10.0
 _SETTLE = 3.0
 _MAX_IDLE_TIME = 60
 """Seconds between bursts. Longer pauses show nothing new, and would exceed the time limit of a workload."""
@@ -269,7 +272,7 @@ class Meter:
 async def start(world: World, link: Link, name: str, mbit: float) -> Process:
     host = world.host(name, link)
     host.interface.bandwidth = mbit * 1e6 / 8
-    return await host.start_node(name)
+    return await host.start_node(name, secret=covey.Secret(_SECRET))
 
 
 class Callers:
@@ -471,7 +474,7 @@ class Subscribers:
 
     async def _start(self, name: str) -> None:
         if self._spec["one_machine"]:
-            reader = await self._publisher.process.host.start_node(name)
+            reader = await self._publisher.process.host.start_node(name, secret=covey.Secret(_SECRET))
         else:
             reader = await start(self._world, self._link, name, self._spec["mbit"])
         value = self._publisher.value
@@ -589,7 +592,7 @@ def measure(seed: int) -> dict[str, Any]:
 async def load_modules(world: World) -> None:
     """Let a node import what it loads on first use, so that no seed pays for that."""
     await start(world, world.link(), "first", 1000)
-    await asyncio.sleep(_SETTLE)
+    await asyncio.sleep(_PRELOADING_TIME)
 
 
 if __name__ == "__main__":
