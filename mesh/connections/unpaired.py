@@ -60,6 +60,8 @@ class Unpaired:
         self._reported: set[_Kind] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
+        self._ignores_until = 0.0
+        """When to look for a remote peer again. That opens sockets, which would be costly for each announcement."""
         self._started_at = self._loop.time()
 
     @property
@@ -88,7 +90,10 @@ class Unpaired:
         if known := self._senders.get(sender):
             self._senders[sender] = known[0], self._loop.time()
             return
+        if self._loop.time() < self._ignores_until:
+            return
         if self.has_remote_peer():
+            self._ignores_until = self._loop.time() + _RECENT
             return
         kind = self._kind_of(datagram)
         self._senders[sender] = kind, self._loop.time()
