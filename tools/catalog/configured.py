@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
-from covey.errors import CoveyError, OptionError, PermissionDenied, ResourceError
+from covey.errors import CoveyError, OptionError, ResourceError
 from covey.logs import get_logger
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.catalog.wire import maintenance_text
@@ -151,7 +151,7 @@ class Configured:
         permissions = self._permissions
         if node.certificate_of() is None:
             return
-        with suppress(PermissionDenied):  # The certificate has expired.
+        with suppress(CoveyError):  # The certificate has expired, or the reload has reported the error.
             for tag in filter(permissions.may_shout_to, set(self._applied.tags) - node.groups):
                 await node.join(tag)
             self._start_services()
