@@ -85,7 +85,7 @@ def translating_errors(path: str) -> Iterator[None]:
     except sqlite3.Error as error:
         if _code_of(error) == sqlite3.SQLITE_BUSY:
             raise ResourceError(
-                path, "another keeper or program uses it; give each keeper its own file"
+                path, "another keeper uses it, or another program; give each keeper its own file"
             ) from error
         advice = "move the file away to start with an empty one" if is_damage(error) else ""
         raise ResourceError(path, str(error), advice=advice) from error

@@ -642,7 +642,7 @@ def test_a_file_without_the_keys_of_authors_keeps_its_last_words(tmp_path: Path)
 def test_a_refused_second_store_leaves_the_file_locked_for_other_processes(tmp_path: Path) -> None:
     read = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('SELECT * FROM heads')"
     with opened(tmp_path / "db"):
-        with pytest.raises(ResourceError, match="another keeper or program uses it"):
+        with pytest.raises(ResourceError, match="another keeper uses it, or another program"):
             MessageStore(tmp_path / "db", 1 << 30, None)
         other = subprocess.run([sys.executable, "-c", read, tmp_path / "db"], capture_output=True, text=True)
     assert "database is locked" in other.stderr
