@@ -25,7 +25,7 @@ _NOTICE_SECONDS = 1.0
 _LOSSES = {
     "missed": "because this node fell behind or was disconnected",
     "dropped": "because the output is read too slowly",
-    "expired": "because they were older than --max-age",
+    "expired": "because they were older than --max-age, or than their MQTT expiry",
 }
 """The counters of a subscription, and their explanations."""
 
