@@ -10,7 +10,9 @@
     further nodes to be heard        the same, and it has no census or list  `settle` plus ENTERING after its start
     a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
     subscribers to connect           the same, or if distant or solicited      SUBSCRIBE
+    likely subscribers to connect    it has published, and ended normally    SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
+    other peers to be connected      the same, and it has ended normally     LAST_WHISPERS
     Zyre and pyre to confirm         they were sent whispers or shouts       LAST_WHISPERS
     peers to be reconnected          no datagram can carry its goodbye       ATTEMPT
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
@@ -118,7 +120,7 @@ class Shutdown:
             if has_published or has_forgotten:
                 topics.publication.hold_recent()
                 await self.wait_for_subscribers(connections, discovery, is_reliable=is_reliable)
-            await _wait_for_distant_peers(connections, started_at)
+            await _wait_for_receivers(connections, started_at, is_normal=self._is_normal)
             closing = timeouts.CLOSING.at(_slowest(connections, connections.table.peers))
             self._reserve += closing
             self._deadline += closing + self._loop.time() - started_at
@@ -231,6 +233,8 @@ class Shutdown:
         peers.update(publication.solicited())
         # A subscriber that computes for a second is evasive. With a connection, its kernel would take the messages.
         counted = set(publication.solicited(with_messages=True))
+        likely = set(publication.likely_subscribers(table.peers) if self._is_normal else ())
+        peers.update(likely)
         began = self._loop.time()
         fewest = inf
         answers_until = -inf
@@ -239,6 +243,7 @@ class Shutdown:
             now = self._loop.time()
             subscribers = table.subscribers(includes_evasive=is_reliable)
             subscribers += counted.intersection(publication.solicited(), table.peers)
+            subscribers += likely.intersection(table.subscribers(includes_evasive=True))
             unconnected = peers.intersection(connections.topics.unconnected(subscribers))
             for uuid in self._awaited.keys() - unconnected:
                 if not _is_lost(connections, uuid):
@@ -305,13 +310,21 @@ def _report_backlogs(connections: Connections) -> None:
         )
 
 
-async def _wait_for_distant_peers(connections: Connections, since: float) -> None:
-    """Wait for the connections to distant peers that have whispers or shouts queued."""
+async def _wait_for_receivers(connections: Connections, since: float, *, is_normal: bool) -> None:
+    """Wait for the connections that whispers or shouts need: to distant peers, or after a normal end to all."""
     table = connections.table
     distant = {uuid for uuid in table.peers if _is_distant(connections, uuid)}
+
+    def is_awaited(uuid: UUID) -> bool:
+        connection = connections.outgoing.get(uuid)
+        # A peer that computes is evasive, and completes the handshake only afterwards.
+        if is_normal and uuid in table.peers and connection is not None and connection.undelivered:
+            return True
+        return uuid in distant and table.is_alive(uuid)
+
     with suppress(TimeoutError):
         async with timers.timeout_at(since + timeouts.LAST_WHISPERS.at(_slowest(connections, distant))):
-            await connections.outgoing.wait_reached(lambda uuid: uuid in distant and table.is_alive(uuid))
+            await connections.outgoing.wait_reached(is_awaited)
 
 
 def _would_miss_goodbye(connections: Connections) -> list[UUID]:

@@ -235,6 +235,12 @@ class Publication:
         """Return the evasive peers that have not connected, although their announced prefixes match a topic."""
         return self._recipients.unheard(self._log.topics)
 
+    def likely_subscribers(self, peers: Iterable[UUID]) -> list[UUID]:
+        """Return those of these peers that have not connected, although their announced prefixes match a topic."""
+        return [
+            uuid for uuid in self.unconnected(peers) if self._host.announces_match(uuid, self._log.topics)
+        ]
+
     def solicited(self, *, with_messages: bool = False) -> Collection[UUID]:
         """Return the solicited nodes that have not connected, or only those for which messages are waiting."""
         solicited = self._recipients.solicited()

@@ -22,8 +22,8 @@ async def start(world, bandwidth, **options):
     return camera, desk, await listen(camera, desk, **options)
 
 
-async def listen(camera, desk, **options):
-    received = (await Listener.start(desk, "image", **options)).messages
+async def listen(camera, desk, pattern="image", *, connects=True, **options):
+    received = (await Listener.start(desk, pattern, **options)).messages
 
     async def read_events():
         await desk.node.join("images")
@@ -32,7 +32,8 @@ async def listen(camera, desk, **options):
                 received.append(event)
 
     desk.run(read_events())
-    await camera.run(camera.node.wait_subscribed("image"))
+    if connects:
+        await camera.run(camera.node.wait_subscribed("image"))
     await asyncio.sleep(3)
     return received
 
@@ -108,6 +109,42 @@ async def test_a_busy_receiver_reads_all_that_a_departed_sender_has_sent(world, 
     assert not desk.node.peers()
 
 
+async def start_unconnected(world, pattern):
+    """Like `start`, but the two have exchanged nothing yet."""
+    lan = world.link()
+    camera, desk = [await world.host(name, lan).start_node(name) for name in ("camera", "desk")]
+    return camera, desk, await listen(camera, desk, pattern, connects=False)
+
+
+@pytest.mark.parametrize(("before", "after"), [(0.1, 2.5), (10, 2.5)])
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_a_first_message_reaches_a_receiver_that_computes(world, way, before, after):
+    camera, desk, received = await start_unconnected(world, "image")
+    desk.block(before + after)
+    await asyncio.sleep(before)
+    await send_and_leave(camera, desk, way, 1, 10)
+    await asyncio.sleep(5)
+    assert len(received) == 1
+
+
+@pytest.mark.parametrize(
+    ("way", "pattern", "error", "limit"),
+    [
+        ("publish", "sound", None, 1.5),
+        ("publish", "image", None, 4.5),
+        ("publish", "image", RuntimeError(), 1.5),
+        ("whisper", "image", None, 4.5),
+        ("whisper", "image", RuntimeError(), 1.5),
+    ],
+)
+@simulated
+async def test_a_first_message_waits_only_briefly_for_a_stopped_peer(world, way, pattern, error, limit):
+    camera, desk, _ = await start_unconnected(world, pattern)
+    desk.stop()
+    assert await send_and_leave(camera, desk, way, 1, 10, error) < limit
+
+
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("is_uplink_slow", [True, False])
 @simulated
@@ -168,5 +205,9 @@ async def test_a_viewer_is_not_waited_for(world, options):
 @simulated
 async def test_a_receiver_without_progress_is_given_up(world, way, mishap, size, limit):
     camera, desk, _ = await start(world, 100_000_000)
+    await camera.run(camera.node.whisper(desk.node.uuid, b"opens the connection"))
+    await asyncio.sleep(1)
     desk.stop() if mishap == "stop" else desk.host.unplug()
+    if mishap == "unplug" and way != "publish":
+        limit = max(limit, 5)  # Even small whispers are waited for until the peer counts as dead.
     assert await send_and_leave(camera, desk, way, 60, size) < limit
