@@ -82,6 +82,8 @@ async def test_keepers_restore_the_value_of_a_node_wrongly_declared_dead(
         topics.peer_exited(robot.uuid, has_died=True)
         topics.peer_entered(peer, endpoint)
         assert [(await anext(states)).value for _ in range(2)] == ["offline", "online"]
+        # The read waits until the keeper has stored the last words, and so sees that their author is back.
+        assert [message.value for message in await home.get("state")] == ["online"]
         await robot.__aexit__(None, None, None)
 
         async def is_stored() -> bool:
