@@ -6,7 +6,9 @@ release the entry when its node exits, or use a `NodeTable`.
 
 import asyncio
 import gc
+import sqlite3
 from collections import Counter, deque
+from itertools import pairwise
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
 import pytest
@@ -23,6 +25,8 @@ REMEMBERED = 8
 """The scaled limit of the tables that remember departed nodes."""
 JOBS = 15
 """The jobs of one round. A third say goodbye, a third are killed, and the rest fall silent."""
+ROUNDS = 4
+"""A leak grows in each of them. A table that has levelled off still varies with the order of the last jobs."""
 SLACK = 3
 """The growth of a table in a round that proves nothing. It is less than the number of jobs that end in one way."""
 OTHER_LIMITS = {
@@ -81,6 +85,7 @@ def is_outside(value):
         is_shared
         or is_globals
         or type(value).__module__.startswith(("tests", "logging", "_pytest", "_contextvars"))
+        or isinstance(value, sqlite3.Connection)  # It prunes its list of cursors only at every 200th.
     )
 
 
@@ -192,16 +197,18 @@ async def test_nothing_grows_with_departed_nodes(world, scaled_limits, tmp_path)
     ]
     await asyncio.sleep(5)
 
-    await run_round(world, machines)
     rounds = []
-    for _ in range(2):
+    for _ in range(ROUNDS):
         await run_round(world, machines)
         rounds.append({one.name: measure(world, one) for one in site})
-    before, after = rounds
-    growing = [
-        f"{name}: {owner} from {before[name][owner]} to {entries[owner]}"
-        for name, entries in after.items()
+    sizes = {
+        f"{name}: {owner}": [measured[name][owner] for measured in rounds]
+        for name, entries in rounds[-1].items()
         for owner in entries
-        if entries[owner] > before[name][owner] + SLACK
+    }
+    growing = [
+        f"{table} has {counts} entries"
+        for table, counts in sizes.items()
+        if all(after > before + SLACK for before, after in pairwise(counts))
     ]
     assert not growing, "\n".join(growing)

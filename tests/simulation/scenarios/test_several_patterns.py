@@ -38,7 +38,7 @@ async def house_with_values(world, folder):
 @simulated
 async def test_get_prints_each_value_once_and_in_order(world, tmp_path, monkeypatch, arguments, expected):
     house, lines = await house_with_values(world, tmp_path), []
-    monkeypatch.setattr(get, "write_line", lines.append)
+    monkeypatch.setattr(get, "write_line", lambda text: lines.extend(text.splitlines()))
     status = await run_command(house.host("shell"), get, *arguments)
     assert lines == [f"{topic} 1" for topic in expected]
     assert status == (0 if expected else 1)

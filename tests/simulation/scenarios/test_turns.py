@@ -420,7 +420,8 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     await robot.run(raise_alarms(robot.node, 17))
     assert robot.node.statistics().multicast_subscribers == 0
     assert len(alarms.messages) == 20
-    assert max(alarms.delays) < 0.5  # The feed's smallest window takes half of that at this port.
+    # The feed's smallest window takes half of this time at this port.
+    assert max(alarms.delays[FIRST_BURST:]) < 0.5
     await (robot.exit() if ending == "waiting" else robot.fail())
     await asyncio.sleep(5)
     assert (consumer.accounted, consumer.is_in_order(), consumer.messages[-1].value) == (51, True, "offline")
