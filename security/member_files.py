@@ -148,8 +148,9 @@ def find_store(mesh: str) -> Store | None:
         except (StoreHidden, MembershipDenied) as error:
             if isinstance(error, MembershipDenied) and store.scope != "sudo":
                 raise
-            # After `sudo -u`, the invoking user's store is not meant for an account with a home of its own.
-            is_irrelevant = store.scope == "sudo" and own_uid() != 0 and os.access(home_folder(), os.W_OK)
+            # After `sudo -u`, the invoking user's store is not meant for an account with a folder of its own.
+            has_folder = bool(os.environ.get("XDG_CONFIG_HOME")) or os.access(home_folder(), os.W_OK)
+            is_irrelevant = store.scope == "sudo" and own_uid() != 0 and has_folder
             if not is_irrelevant:
                 hidden = hidden or error
     if hidden is not None:

@@ -94,6 +94,14 @@ def test_sudo_to_a_user_with_a_home_uses_that_users_own_secret(machine, home_mod
         assert used() == "own"
 
 
+def test_sudo_to_a_service_with_a_configuration_folder_uses_its_own_secret(machine):
+    join(machine, "ada")
+    (folder := machine.folder / "state").mkdir(0o700)
+    os.chown(folder, SERVICE, SERVICE)
+    with machine.sudo(SERVICE, XDG_CONFIG_HOME=str(folder)):
+        assert used() == "own"
+
+
 def test_roots_home_that_was_left_in_place_is_ignored(machine):
     join(machine, "ada")
     home = str(machine.folder / "root")
