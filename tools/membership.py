@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import time
 from collections.abc import Sequence
@@ -157,6 +158,11 @@ def backup_suffix(paths: Sequence[str]) -> str:
     stamp = time.strftime("%Y%m%dT%H%M%S")
     suffixes = (f".{stamp}-{number}" if number else f".{stamp}" for number in count())
     return next(end for end in suffixes if not any(os.path.lexists(path + end) for path in paths))
+
+
+def has_backup(path: str) -> bool:
+    """Whether a file has a backup with a `backup_suffix`, and so has replaced an earlier one."""
+    return bool(glob.glob(f"{glob.escape(path)}.{'[0-9]' * 8}T*"))
 
 
 def report_restart(mesh: str) -> None:

@@ -21,7 +21,6 @@ from covey.security.member_files import (
     system_store,
     user_store,
 )
-from covey.security.secret import Secret
 from covey.system.accounts import group_id, group_name, invoking_account, own_uid
 from covey.system.permissions import is_shared_folder
 from covey.system.shell import shell_command
@@ -94,19 +93,6 @@ def report_access(store: Store, mesh: str) -> None:
                 write_notice(
                     printable(f"{other.holder} has a membership in {other.folder(mesh)}, and {effect}")
                 )
-
-
-def report_other_secrets(mesh: str, secret: Secret) -> None:
-    """Name the memberships on this machine that may lack a new secret, and the commands that replace them."""
-    from .pairing.exchange import different_memberships, replace_command
-
-    for store in different_memberships(mesh, secret):
-        write_notice(
-            printable(
-                f"{store.holder} may have another secret of this mesh. If you are removing a machine, that one still "
-                f"lets it in; with a new code, replace it too: {replace_command(store)}"
-            )
-        )
 
 
 def _readers(folder: str, gid: int) -> str:

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -14,7 +14,6 @@ import click
 from click.core import ParameterSource
 from msgspec.structs import replace
 
-from covey.errors import KeyFileError
 from covey.mesh.environment import TEST_INTERFACES, in_test_network, load_credentials, read_trust
 from covey.mesh.port_range import PortRange, read_ports
 from covey.mesh.trust.choice import TrustOptions, chosen_mode
@@ -30,14 +29,12 @@ from covey.security.member_files import (
     secret_path,
     seeds_in,
     stored_modes,
-    stores,
 )
 from covey.security.own_secret import make_membership
 from covey.security.secret import Secret
 from covey.security.trust.certificate import document_text
 from covey.security.trust.membership import MEMBERSHIP_TITLE, JoinRequest
 from covey.system.accounts import direct_invoking_uid
-from covey.system.files import locked
 from covey.system.shell import shell_command
 from covey.tools.advice import printable
 from covey.tools.certificates import (
@@ -50,7 +47,7 @@ from covey.tools.certificates import (
     report_withdrawn,
 )
 from covey.tools.durations import Duration
-from covey.tools.membership import backup_suffix, certificate_for
+from covey.tools.membership import certificate_for, has_backup
 from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument, ports_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.pairing.channel import PairingChannel
@@ -58,13 +55,15 @@ from covey.tools.pairing.exchange import MAX_NAME_BYTES, SecretOffer, send_membe
 from covey.tools.pairing.invitation import Invitation, Unconfirmed
 from covey.tools.pairing.seeds import SeedRendezvous
 from covey.tools.passphrases import Passphrases, passphrase_options
+from covey.tools.secret_copies import overwrite_secret, replace_copies, report_other_secrets
 from covey.tools.signals import run_interruptible
-from covey.tools.stores import report_access, report_other_secrets, store_options
+from covey.tools.stores import report_access, store_options
 
 _CODE_LIFETIME = 600.0
 """Seconds for which a code is valid."""
 _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service", "call", "whisper")
 """Options that only an authority can grant."""
+_JoinLines = Callable[[list[str]], Iterable[tuple[str, str]]]
 
 
 @click.command(short_help="Let a new machine join a mesh with a short code.")
@@ -174,9 +173,10 @@ def command(
         offer = replace(offer, secret=secret.text())
     rendezvous_points = _rendezvous_points(offer, approval)
     own_ports = port or read_ports(ports)
-    join = functools.partial(_join_command, store=store, replaces=replaces)
+    has_former = not is_new and secret is not None and has_backup(secret.path)
+    lines = functools.partial(_join_lines, store=store, replaces=replaces, has_former=has_former)
     status = run_interruptible(
-        lambda: _invite(offer, approval, interfaces, own_ports, rendezvous_points, join, as_json=as_json)
+        lambda: _invite(offer, approval, interfaces, own_ports, rendezvous_points, lines, as_json=as_json)
     )
     # Only now, so that a refused invitation leaves this account free to join the other machine's mesh.
     if status == 0 and secret is not None:
@@ -187,9 +187,24 @@ def command(
 def _join_command(code: str, *, store: Store, replaces: bool) -> str:
     """Return the command with which the other machine stores the membership in the same way as this one."""
     command = f"covey join {code}" + (" --replace" if replaces else "")
-    if store.scope != "machine":
-        return command
-    return f"{command} --system" if direct_invoking_uid() is None else f"sudo {command} --system"
+    return _with_sudo(f"{command} --system", store) if store.scope == "machine" else command
+
+
+def _with_sudo(command: str, store: Store) -> str:
+    needs_sudo = store.scope == "machine" and direct_invoking_uid() is not None
+    return f"sudo {command}" if needs_sudo else command
+
+
+def _join_lines(
+    codes: list[str], *, store: Store, replaces: bool, has_former: bool
+) -> Iterator[tuple[str, str]]:
+    """Yield each command with which the other machine can join, after a label that says when it applies."""
+    for number, code in enumerate(codes):
+        label = "if it is in another network:" if number else "on the new machine, within ten minutes:"
+        yield label, _join_command(code, store=store, replaces=replaces)
+        # A line of its own, because --replace would take a machine out of an unrelated mesh of the same name.
+        if has_former:
+            yield "if it still has the old secret:", _join_command(code, store=store, replaces=True)
 
 
 def _stored_seeds(mesh: str, store: Store) -> tuple[str, ...]:
@@ -251,38 +266,17 @@ def _replace_secret(given: str | None, mesh: str, store: Store) -> Secret:
             _refuse_other_membership(mesh)
         return _new_secret(given, mesh, store)
     secret = Secret.generate()
-    former = _overwrite_secret(path, mesh, secret)
-    if given is None:
-        _replace_copies(mesh, former, secret)
+    former = overwrite_secret(path, mesh, secret)
+    replace_copies(mesh, former, secret)
+    invite = _with_sudo(f"covey invite{_source_options(given, mesh, store)}", store)
     write_notice(
         f"each machine that stays needs the new one: {_join_command('CODE', store=store, replaces=True)}; "
-        f"for further codes: covey invite{_source_options(given, mesh, store)}"
+        f"for further codes: {invite}"
     )
     if given is None:
         report_access(store, mesh)
-        report_other_secrets(mesh, secret)
+    report_other_secrets(mesh, secret)
     return secret
-
-
-def _overwrite_secret(path: str, mesh: str, secret: Secret) -> Secret:
-    """Write a secret to a file, and keep a backup; return the former secret."""
-    with locked(os.path.dirname(os.path.abspath(path))):
-        backup = path + backup_suffix([path])
-        # The file is overwritten, not moved: it keeps its owner, and no starting node finds it missing.
-        former = Secret.load(path)
-        former.save(backup)
-        secret.save(path, overwrite=True)
-    write_notice(f"replaced the secret of {mesh}: {path}; the old one is in {backup}")
-    return former
-
-
-def _replace_copies(mesh: str, former: Secret, secret: Secret) -> None:
-    """Replace this machine's other copies of a secret, as far as this user may. Each would let former members in."""
-    for store in stores():
-        path = os.path.join(store.folder(mesh), SECRET_FILE)
-        with suppress(KeyFileError, OSError):
-            if Secret.load(path) == former:
-                _overwrite_secret(path, mesh, secret)
 
 
 def _refuse_other_membership(mesh: str) -> None:
@@ -380,7 +374,7 @@ async def _invite(
     interfaces: tuple[str, ...],
     port: int | PortRange,
     rendezvous_points: list[SeedRendezvous],
-    join_command: Callable[[str], str] = "covey join {}".format,
+    join_lines: _JoinLines,
     *,
     as_json: bool,
 ) -> int:
@@ -396,7 +390,7 @@ async def _invite(
         return name if approval is None or approval.name is None else approval.name
 
     async with Invitation(interfaces, welcome, rendezvous_points, port=port) as invitation:
-        _print_codes(invitation, offer.mesh, rendezvous_points, join_command, as_json=as_json)
+        _print_codes(invitation, offer.mesh, rendezvous_points, join_lines, as_json=as_json)
         try:
             with suppress(TimeoutError):
                 await asyncio.wait_for(invitation.joined(), _CODE_LIFETIME)
@@ -419,7 +413,7 @@ def _print_codes(
     invitation: Invitation,
     mesh: str,
     rendezvous_points: list[SeedRendezvous],
-    join_command: Callable[[str], str],
+    join_lines: _JoinLines,
     *,
     as_json: bool,
 ) -> None:
@@ -434,9 +428,8 @@ def _print_codes(
     if as_json:
         write_json({"mesh": mesh, "codes": codes})
         return
-    write_line(f"on the new machine, within ten minutes: {join_command(codes[0])}")
-    for code in codes[1:]:
-        write_line(f"{'if it is in another network:':>39} {join_command(code)}")
+    for label, line in join_lines(codes):
+        write_line(f"{label:>39} {line}")
 
 
 def _unconfirmed_text(recipient: str, approval: _Approval | None) -> str:

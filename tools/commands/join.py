@@ -6,6 +6,7 @@ import os
 import socket
 import sys
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -44,7 +45,7 @@ from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mes
 from covey.tools.output import show_fields, write_json, write_line, write_notice
 from covey.tools.pairing.code import Code, normalized
 from covey.tools.passphrases import Passphrases, passphrase_options
-from covey.tools.stores import report_access, report_other_secrets, store_options
+from covey.tools.stores import report_access, store_options
 
 if TYPE_CHECKING:
     from covey.tools.pairing.exchange import NewMember
@@ -128,8 +129,22 @@ def by_code(
 
     status = run_interruptible(join)
     if joined:
+        _update_other_memberships(joined[0])
         _report_joined(joined[0], store, replace=replace, as_json=as_json)
     return status
+
+
+def _update_other_memberships(joined: NewMember) -> None:
+    """Replace this machine's other copies of a replaced secret, and name the memberships that still differ."""
+    from covey.tools.secret_copies import replace_copies, report_other_secrets
+
+    if joined.trust != "secret":
+        return
+    secret = Secret.load(joined.path)
+    if joined.former:
+        with suppress(KeyFileError):  # The backup may be damaged, or hold a certificate.
+            replace_copies(joined.mesh, Secret.load(joined.former), secret, joined.seeds)
+    report_other_secrets(joined.mesh, secret)
 
 
 def _report_joined(joined: NewMember, store: Store, *, replace: bool, as_json: bool) -> None:
@@ -144,9 +159,6 @@ def _report_joined(joined: NewMember, store: Store, *, replace: bool, as_json: b
     if replace and (joined.trust != "secret" or had_authority):
         report_restart(joined.mesh)
     report_access(store, joined.mesh)
-    # Only the first code after a replacement is printed with --replace.
-    if joined.trust == "secret":
-        report_other_secrets(joined.mesh, Secret.load(joined.path))
     if not as_json:
         write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
 

@@ -139,24 +139,43 @@ async def test_new_with_replace_replaces_the_secret_and_keeps_a_backup(machine, 
 
 
 @pytest.mark.parametrize("is_copy", [True, False])
-@pytest.mark.parametrize("is_system", [True, False])
-async def test_a_new_secret_replaces_its_copies_and_names_other_memberships(
-    machine, tmp_path, is_system, is_copy
-):
+@pytest.mark.parametrize(
+    "way", ["invite", "invite --system", "invite --secret-file", "join", "join --system"]
+)
+async def test_a_new_secret_replaces_its_copies_and_names_other_memberships(machine, tmp_path, way, is_copy):
+    command, *options = way.split()
     paths = [tmp_path / "kitchen/covey/lab/secret", Path(os.environ["COVEY_SYSTEM_DIR"], "lab", "secret")]
-    selected, other = reversed(paths) if is_system else paths
+    selected, other = reversed(paths) if options else paths
+    options += [str(selected)] * ("--secret-file" in options)
     former = covey.Secret.generate()
     second = former if is_copy else covey.Secret.generate()
     for path, secret in ((selected, former), (other, second)):
         path.parent.mkdir(parents=True)
         secret.save(path)
-    inviting, (code,) = await invite(
-        machine, "--new", "--replace", "--mesh", "lab", *["--system"] * is_system
-    )
-    await outcome(await machine("cellar", "join", code))
-    assert ("replace it too" in (await outcome(inviting))[2]) == (not is_copy)
+    if command == "invite":
+        replacing, (code,) = await invite(machine, "--new", "--replace", "--mesh", "lab", *options)
+        await outcome(await machine("cellar", "join", code))
+    else:
+        _, (code,) = await invite(machine, "--new", "--mesh", "lab", "--secret-file", str(tmp_path / "new"))
+        replacing = await machine("kitchen", "join", code, "--replace", *options)
+    assert ("replace it too" in (await outcome(replacing))[2]) == (not is_copy)
     assert covey.Secret.load(selected) != former
     assert covey.Secret.load(other) == (covey.Secret.load(selected) if is_copy else second)
+
+
+async def test_further_codes_after_a_replacement_have_a_command_for_the_machines_that_stay(machine, tmp_path):
+    former = covey.Secret.generate()
+    paths = [tmp_path / name / "covey/covey/secret" for name in ("kitchen", "garage")]
+    for path in paths:
+        path.parent.mkdir(parents=True)
+        former.save(path)
+    _, (code,) = await invite(machine, "--new", "--replace")
+    await outcome(await machine("cellar", "join", code))
+    inviting = await machine("kitchen", "invite")
+    assert "--replace" not in await inviting.readline()
+    _, _, arguments = (await inviting.readline()).partition("old secret: covey ")
+    assert (await outcome(await machine("garage", *arguments.split())))[0] == 0
+    assert covey.Secret.load(paths[1]) == covey.Secret.load(paths[0]) != former
 
 
 @pytest.mark.parametrize(

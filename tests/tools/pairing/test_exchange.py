@@ -56,7 +56,15 @@ def pair(monkeypatch, loopback):
                 return await joiner(line)
 
         monkeypatch.setattr(Invitation, "_announce", announce)
-        inviting = invite._invite(offer, approval, (loopback,), 0, [], as_json=False)
+        inviting = invite._invite(
+            offer,
+            approval,
+            (loopback,),
+            0,
+            [],
+            lambda codes: [("code:", code) for code in codes],
+            as_json=False,
+        )
         return await asyncio.gather(inviting, join(), return_exceptions=True)
 
     return pair
