@@ -2,9 +2,11 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from contextlib import nullcontext
 
 import pytest
 
+from covey.errors import ProviderGone
 from covey.mesh import Node
 from covey.mesh.catalog.offer import offer_settings
 from covey.security.trust.patterns import Patterns
@@ -13,6 +15,7 @@ from covey.tools.catalog.config_file import AgentConfig
 from covey.tools.catalog.configured import Configured
 from covey.tools.catalog.formats import prometheus_targets
 from tests.mesh.key_helpers import CertificateAuthority
+from tests.simulation import simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -135,3 +138,29 @@ async def test_maintenance_withdraws_ports_and_drains_services_until_its_line_is
         assert states() == [("maintenance", "reboot")] * 2
         async with Node(interface=loopback) as node, Configured(node, FIXED, str(file), answer):
             assert node.own_services == {"port://ssh 22 down", "port://web 80 down"}
+
+
+@pytest.mark.parametrize("ends_in_time", [True, False])
+@simulated
+async def test_an_agent_that_stops_in_maintenance_drains_as_usual(world, ends_in_time):
+    lan = world.link()
+    agent, client = [await world.host(name, lan).start_node() for name in ("agent", "client")]
+    programs = {"hi": ("hi",)}
+
+    async def answer(_program, _call):
+        await asyncio.sleep(23 if ends_in_time else 27)
+        return b"done"
+
+    async def maintain_and_stop():
+        configured = Configured(agent.node, AgentConfig(), None, answer, drain=5)
+        await configured._apply(AgentConfig(programs=programs))
+        await asyncio.sleep(5)
+        await configured._apply(AgentConfig(programs=programs, maintenance="new disk"))
+        await asyncio.sleep(15)
+        await configured.drain()
+
+    stopping = agent.run(maintain_and_stop())
+    await client.run(client.node.wait_for_service("hi"))
+    with nullcontext() if ends_in_time else pytest.raises(ProviderGone):
+        assert await client.run(client.node.call("hi", b"", timeout=60)) == b"done"
+    await stopping
