@@ -32,6 +32,11 @@ def refusal_reporter(node: Node) -> Callable[[Offence, str, str, str], None] | N
     return None if authorization is None else authorization.note
 
 
+def accept_solitude(node: Node) -> None:
+    """Keep a node from warning at its end that it has found no other; see `Completeness.accept_solitude`."""
+    node._running.discovery.accept_solitude()
+
+
 async def wait_for_list_check(node: Node) -> None:
     """Wait until a new node with an authority has checked its revocation list."""
     await node._running.members.wait_for_list_check()

@@ -13,7 +13,7 @@ from uuid import UUID
 from covey import timers
 from covey.errors import ResourceError
 from covey.logs import get_logger
-from covey.mesh.internal import holders_of, refusal_reporter, wait_for_list_check
+from covey.mesh.internal import accept_solitude, holders_of, refusal_reporter, wait_for_list_check
 from covey.system.servers import Server, start_server
 from covey.transports.memory import keep_freed_memory
 from covey.unexpected import keep_running, stop_task
@@ -77,6 +77,7 @@ class MqttServer:
             ResourceError: the store cannot be used.
         """
         keep_freed_memory()  # asyncio allocates 256 KiB for each read.
+        accept_solitude(self._node)
         broker = self.broker
         exchange = self.broker.exchange
         await wait_for_list_check(self._node)  # A member may have a newer list, which revokes a guest.

@@ -101,6 +101,7 @@ class Completeness:
         """Whether all nodes of a census have become peers in time."""
         self._is_closed = False
         self._has_warned = False
+        self._may_be_alone = False
         self._has_warned_of_empty_result = False
         self._has_given_up = False
         """Whether `wait_for_known` has ended although a neighbour had not answered."""
@@ -227,9 +228,13 @@ class Completeness:
             self._has_warned = True
             _log.warning("%s", text)
 
+    def accept_solitude(self) -> None:
+        """Note that this node's messages need no peer, because it delivers them to clients of its own."""
+        self._may_be_alone = True
+
     def warn_of_solitude(self) -> None:
         """Log that a leaving node has never met a peer, unless a warning has already said why."""
-        if not self._has_warned:
+        if not (self._has_warned or self._may_be_alone):
             _log.warning("no other node was found, so the messages with wait=True have reached nobody")
 
     def warn_of_empty_result(self) -> None:

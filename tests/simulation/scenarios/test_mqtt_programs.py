@@ -178,3 +178,14 @@ async def test_a_value_from_the_future_is_the_oldest_for_clients_too(world, tmp_
     await asyncio.sleep(10)
     assert (await museum.get())[-1] == (await museum.retained(broker))[-1] == b"new"
     assert lamp is None or lamp.payloads == [b"new"]
+
+
+@simulated
+async def test_a_lone_broker_stops_without_a_warning(world, caplog):
+    lan = world.link()
+    broker = await start_broker(world, lan, "broker")
+    clients = world.host("clients", lan).process()
+    sensor = await clients.run(Device.connect(broker, "sensor"))
+    await clients.run(sensor.publish("reading", b"21.5", qos=1))
+    await broker.exit()
+    assert "reached nobody" not in caplog.text
