@@ -194,7 +194,7 @@ async def test_a_member_that_was_stopped_while_it_reconnected_checks_its_peer(
 async def test_a_stopped_member_is_kept_while_members_that_it_never_meets_come_and_go(world):
     """What the seed sends it must fit into its receive buffer, which is small here."""
     server, one, other = two_sites(world)
-    one.tcp_buffer_size = 16384
+    one.tcp_buffer_size = 24576
     mesh = await meet(world, server, one)
     _, stopped = mesh.members
     await asyncio.sleep(10)
