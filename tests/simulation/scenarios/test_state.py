@@ -657,7 +657,11 @@ async def test_all_readers_agree_on_the_last_words_of_nodes_that_die_together(
     assert [received[-1].data for received in running] == [current] * 2
     assert await house.retained(broker) == [current]
     assert (await house.follow())[-1].data == current
-    assert client.received[-1][0].payload == current
+    # If brokers crash together, their wills on one topic can reach a client in either order; see the special cases.
+    is_order_open = "broker" in kinds and end == "crash"
+    assert client.received[-1][0].payload in (
+        (b"victim0", b"victim1", current) if is_order_open else (current,)
+    )
 
 
 @pytest.mark.parametrize("commit_interval", [0, 60])
