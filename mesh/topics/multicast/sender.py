@@ -99,6 +99,8 @@ class FeedSender:
         """Its value at the last heartbeat."""
         self._sent_at_tick = 1
         """Its value at the last tick."""
+        self._asked_at_tick = 1
+        """The value of `_asked` at the last tick."""
         self._limit = 0
         """The datagram number up to which all started receivers have room."""
         self._window = 0
@@ -395,14 +397,17 @@ class FeedSender:
         for receiver in lagging:
             if not self.queue:
                 receiver.holding = 0
+            # The time since the last tick is not the fault of a receiver that has answered all that was asked by then.
+            waited = elapsed if receiver.heard < self._asked_at_tick else 1
             lag = self._lag_of(receiver)
-            held = elapsed if receiver in holding else 0
+            held = waited if receiver in holding else 0
             if receiver.tick(self._ack_mark, lag=lag, held_others=held, is_link_busy=is_link_busy):
                 self.silent.append(receiver)
             if receiver.needs_probe:
                 self._wants_probe = True
             if receiver.is_overdue and self._ticks % 2 == 0:
                 self._wants_heartbeat = True  # This repeats the request, which may have been lost.
+        self._asked_at_tick = self._asked
         self._check_idle(elapsed)
         return [receiver for receiver in lagging if receiver.failure is not None]
 

@@ -172,6 +172,21 @@ def test_stalled_members_hold_up_the_others_only_briefly(stalled):
     feed.finish()
 
 
+@pytest.mark.parametrize("has_answered", [True, False])
+def test_a_pause_of_the_publisher_counts_only_against_members_that_owed_a_report(has_answered):
+    feed = Simulation(window=MIN_WINDOW).start()
+    late = feed.subscribers[0]
+    feed.publish(2_000_000)
+    late.is_stalled = True
+    feed.step()
+    feed.sender.tick()
+    late.is_stalled = not has_answered
+    feed.step()
+    late.is_stalled = True
+    feed.step()
+    assert feed.sender.tick(tuning.MAX_HOLDING_TICKS) == ([] if has_answered else [late.member])
+
+
 def test_a_member_is_not_dismissed_for_a_window_that_an_early_stall_has_kept_small():
     feed = Simulation(window=819).start()
     for subscriber in feed.subscribers:
