@@ -176,8 +176,8 @@ class Feed:
         """When the last attempt to send ended, if it left frames unsent."""
         self._starved_for = 0.0
         """Seconds in which frames have waited while the link had room, minus those in which the link was busy."""
-        self._paces_publisher = False
-        """Whether the receivers have made the publisher wait during the current upload."""
+        self._is_uploading = False
+        """Whether only `wait=True` messages were waiting at the last tick."""
         self._timer: asyncio.TimerHandle | None = None
         self._late_ticks = 0
         """How much later than planned the last tick came."""
@@ -441,10 +441,13 @@ class Feed:
         """Account for the time since the last attempt to send."""
         if self._waiting_since is None:
             self._starved_for = 0.0
-        elif self._paces_publisher or self._sockets.is_busy:  # The connections would have waited too.
-            self._starved_for = max(0.0, self._starved_for - (now - self._waiting_since))
+            return
+        waited = now - self._waiting_since
+        upload_waits_for_receivers = self._is_uploading and waited < tuning.BLOCKED_LOOP
+        if upload_waits_for_receivers or self._sockets.is_busy:  # The connections would have waited too.
+            self._starved_for = max(0.0, self._starved_for - waited)
         else:
-            self._starved_for += now - self._waiting_since
+            self._starved_for += waited
 
     # -- states
 
@@ -505,10 +508,10 @@ class Feed:
             receiver.shares_port = len(seat.session.patterns) > 1
             receiver.awaits_backlog = self.age > tuning.REVIEW_INTERVAL and not seat.is_drained
         is_full = self.cursor is not None and self.cursor.waited_bytes >= MAX_WAITED_BYTES
-        self._paces_publisher = (is_full or self._paces_publisher) and _is_upload(self.cursor)
+        self._is_uploading = _is_upload(self.cursor)
         is_sending = self.state is FeedState.SENDING and not self._sockets.current.is_blocked
         # A publisher that waits for the slowest receiver would have nothing more for the others if that one left.
-        can_send = is_sending and not (is_full and self._paces_publisher)
+        can_send = is_sending and not (is_full and self._is_uploading)
         is_link_busy = bool(lagging) and self._sockets.is_busy
         for receiver in self.sender.tick(ticks, can_send=can_send, is_link_busy=is_link_busy):
             if receiver in self.seats:

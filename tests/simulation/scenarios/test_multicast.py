@@ -143,6 +143,17 @@ def test_equally_slow_subscribers_get_the_end_of_an_upload_by_multicast():
     assert run(Scenario((upload(24),), (Subscriber(work=0.2),) * 4, 1000), multicast=True).copies < 1.2
 
 
+def test_slow_subscribers_keep_the_feed_of_an_upload_that_never_has_to_wait():
+    stream = Stream(size=1 << 20, interval=0.1, count=24, wait=True)
+    assert run(Scenario((stream,), (Subscriber(work=0.2),) * 4, 1000), multicast=True).copies < 1.2
+
+
+def test_an_upload_leaves_its_feed_if_the_publisher_blocks():
+    blocker = Stream("other", 10, interval=0.3, count=20, computes=True)
+    tested = run(Scenario((upload(40), blocker), (FAST,) * 4, 1000), multicast=True)
+    assert not any(2.5 < moment < 3 for outcome in tested.outcomes for moment in outcome.in_feed)
+
+
 def test_a_subscriber_that_paces_an_upload_does_not_delay_other_topics():
     streams = upload(24), Stream("t/b", 100, count=60)
     tested = run(Scenario(streams, (Subscriber(port=20), *[FAST] * 4), 1000), multicast=True)
