@@ -124,7 +124,14 @@ class MqttServer:
         retention.restore(stored.retained)
         retention.messages.changed = set()  # The file has them already.
         broker.sessions.journal = file.journal
-        restore_sessions(stored.sessions, file.journal, broker.access, broker.exchange, broker.sessions)
+        restore_sessions(
+            stored.sessions,
+            stored.next_write_at,
+            file.journal,
+            broker.access,
+            broker.exchange,
+            broker.sessions,
+        )
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -51,6 +51,8 @@ class Contents(NamedTuple):
 
     retained: list[RestoredMessage]
     sessions: list[StoredSession]
+    next_write_at: float
+    """The Unix time by which a broker that was not idle would have written again."""
 
 
 class _Tables(NamedTuple):
@@ -133,7 +135,7 @@ class BrokerFile:
         self._retained.changed = set()
         for row in rows:
             self._retained.predecessors.restore(row.topic, row.entries)
-        return Contents([row.restored() for row in rows], sessions)
+        return Contents([row.restored() for row in rows], sessions, written_at + self._commit_interval)
 
     def _open(self, cleanup: ExitStack) -> _Tables:
         if not self._is_default:

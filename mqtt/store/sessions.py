@@ -139,6 +139,7 @@ def read_sessions(database: sqlite3.Connection, journal: SessionJournal) -> list
 
 def restore_sessions(
     stored: Iterable[StoredSession],
+    next_write_at: float,
     journal: SessionJournal,
     access: Access,
     exchange: Exchange,
@@ -152,8 +153,11 @@ def restore_sessions(
             _log.warning("the stored session of %r ends: its password is no longer valid", row.client[:80])
             _discard(entry, journal, exchange, "the password of their client is no longer valid")
             continue
-        # The time at which a crash has ended a connection is unknown, and the clock may have been set back.
         ends = entry.progress.ends
+        if ends is None and entry.progress.sent:
+            # The broker has crashed before it could write the acknowledgement, so its messages must not wait for ever.
+            ends = next_write_at + row.expiry
+        # The time at which a crash has ended an idle connection is unknown, and the clock may have been set back.
         time_left = row.expiry if ends is None else min(row.expiry, ends - time.time())
         if time_left <= 0:
             _discard(entry, journal, exchange, "the session of an offline client has expired")

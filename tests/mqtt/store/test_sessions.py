@@ -88,6 +88,31 @@ async def test_a_session_keeps_its_subscriptions_and_messages(serve, connect, st
     assert rows(store, "batches") == rows(store, "deliveries") == 0
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("is_idle", "downtime", "survives"), [(False, 400, True), (False, 440, False), (True, 440, True)]
+)
+async def test_messages_in_flight_at_a_crash_expire_with_their_session(
+    serve, connect, store, is_idle, downtime, survives
+):
+    port, node = await serve(store=store, commit_interval=300)
+    bridge = await connect(port, "bridge", clean=False, version=5, expiry=120)
+    await bridge.subscribe("cmd/#", qos=1)
+    panel = await connect(port, "panel")
+    if not is_idle:
+        await panel.ack("cmd/move", b"left")
+        await bridge.read()
+    await panel.ack("door", b"open", retain=True)
+    await serve.files[node].wait_written("door")
+    store = await asyncio.to_thread(copy_of, store)
+    await serve.stops[node]()
+    with closing(sqlite3.connect(store)) as database, database:
+        database.execute("UPDATE broker SET written_at = written_at - ?", (downtime,))
+
+    port, node = await serve(store=store, commit_interval=300)
+    assert is_resumed(await connect(port, "bridge", clean=False, version=5, expiry=120)) == survives
+
+
 def copy_of(store):
     """Return what a crash would leave."""
     for suffix in ("", "-wal"):
