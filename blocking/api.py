@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import queue
 import sys
 import threading
 from collections import deque
@@ -44,6 +45,8 @@ them."""
 _EXIT_LINGER = 1000
 """Time limit in milliseconds for sending queued messages after an interruption. That is enough for a peer that reads,
 and Ctrl-C still seems prompt if none does."""
+_END_OF_INPUT = (EOFError, StopIteration, GeneratorExit, TimeoutError, queue.Empty)
+"""The exceptions with which Python ends a loop over input. A program that closes its node for one has not failed."""
 _TAKES_CODE = ("takes data", "takes handler", "takes jobs", "takes values")
 """The roles of methods whose arguments may run the application's code."""
 _Call = Callable[["Blocking", tuple[Any, ...], dict[str, Any], float | None], Any]
@@ -774,5 +777,7 @@ def _close(self: Blocking, *, timeout: float | None = None) -> None:
     """
     check_duration("timeout", timeout)
     # In a `finally` clause, the wait for a backlog would hold up the traceback and the supervisor's restart.
-    is_abandoned = is_node(self._inner) and not is_normal_end(sys.exception())
+    error = sys.exception()
+    has_finished = isinstance(error, _END_OF_INPUT) or is_normal_end(error)
+    is_abandoned = is_node(self._inner) and not has_finished
     self._leave((Abandoned, Abandoned(), None) if is_abandoned else (None, None, None), timeout)
