@@ -511,7 +511,8 @@ class Feed:
         self._is_uploading = _is_upload(self.cursor)
         is_sending = self.state is FeedState.SENDING and not self._sockets.current.is_blocked
         # A publisher that waits for the slowest receiver would have nothing more for the others if that one left.
-        can_send = is_sending and not (is_full and self._is_uploading)
+        may_wait_for_slowest = is_full and self._is_uploading and self.age < tuning.MAX_UPLOAD_DELAY
+        can_send = is_sending and not may_wait_for_slowest
         is_link_busy = bool(lagging) and self._sockets.is_busy
         for receiver in self.sender.tick(ticks, can_send=can_send, is_link_busy=is_link_busy):
             if receiver in self.seats:

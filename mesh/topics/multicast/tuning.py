@@ -62,6 +62,9 @@ publisher more often, and a longer one would delay the heartbeat that reveals a 
 MAX_HOLDING_TICKS = 12
 """How long the feed may wait for one receiver while others have room, minus the time in which it does not
 (`slow-port`). It is well below the second for which a leaving node sends."""
+MAX_UPLOAD_DELAY = 2.0
+"""How long the messages of an upload may wait for its slowest receiver. One that needs longer for the publisher's
+16 MiB would keep the others that far behind, and its own copy takes little of the link."""
 MAX_LAG_TICKS = 40
 """How far a receiver may be behind the fastest one: a second, which keeps promise 2. A light stream would take long to
 fill a stopped receiver's window."""

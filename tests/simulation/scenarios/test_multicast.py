@@ -154,6 +154,11 @@ def test_an_upload_leaves_its_feed_if_the_publisher_blocks():
     assert not any(2.5 < moment < 3 for outcome in tested.outcomes for moment in outcome.in_feed)
 
 
+def test_a_very_slow_subscriber_does_not_keep_the_others_behind_an_upload():
+    tested = run(Scenario((upload(24),), (Subscriber(port=20), *[FAST] * 4), 1000), multicast=True)
+    assert all(outcome.arrival("t/a", 15) < 3 for outcome in tested.outcomes[1:])
+
+
 def test_a_subscriber_that_paces_an_upload_does_not_delay_other_topics():
     streams = upload(24), Stream("t/b", 100, count=60)
     tested = run(Scenario(streams, (Subscriber(port=20), *[FAST] * 4), 1000), multicast=True)
