@@ -77,7 +77,7 @@ CONGESTED_PATIENCE = 10
 MAX_STARVED = 1.0
 """All receivers leave if frames have waited this long while the link had room. That happens if all of them are slow, or
 if the publisher computes between large messages and so sends only one window each time."""
-BLOCKED_LOOP = 0.1
+BLOCKED_LOOP = 0.035
 """A feed with unsent frames runs at each tick, so a pause of this length means that the event loop was blocked. Only
 such pauses starve an upload, because copies would not make slow receivers any faster (`benchmarks.share`)."""
 MAX_REPAIR_BYTES = 16 << 20

@@ -148,6 +148,14 @@ def test_slow_subscribers_keep_the_feed_of_an_upload_that_never_has_to_wait():
     assert run(Scenario((stream,), (Subscriber(work=0.2),) * 4, 1000), multicast=True).copies < 1.2
 
 
+def test_reliable_frames_leave_their_feed_if_the_publisher_computes_briefly():
+    stream = Stream(size=400_000, interval=0.08, count=45, computes=True, wait=True)
+    tested = run(Scenario((stream,), (FAST,) * 4, 1000), multicast=True)
+    assert all(
+        tested.outcomes[0].arrival("t/a", n) < at + 1.6 for n, at in enumerate(tested.published["t/a"])
+    )
+
+
 def test_an_upload_leaves_its_feed_if_the_publisher_blocks():
     blocker = Stream("other", 10, interval=0.3, count=20, computes=True)
     tested = run(Scenario((upload(40), blocker), (FAST,) * 4, 1000), multicast=True)
