@@ -141,7 +141,12 @@ class Publication:
 
     async def flush(self) -> None:
         """Wait until all subscribers have what was published so far, including those that are connecting."""
-        barrier = Barrier(self._recipients, lambda recipient, _: self._may_answer(recipient))
+
+        def is_awaited(recipient: Recipient, cursor: Cursor) -> bool:
+            # A read follows no topics. Its program may have the values, and compute before it says so.
+            return bool(cursor.patterns) and self._may_answer(recipient)
+
+        barrier = Barrier(self._recipients, is_awaited)
 
         def pending() -> Pending[UUID] | Pending[Recipient]:
             behind = barrier.poll()

@@ -145,3 +145,30 @@ async def test_only_a_slow_read_over_existing_connections_is_announced(world, tm
 
     await reader.run(subscribe_during_a_read())
     assert announced == [True, False]
+
+
+@pytest.mark.parametrize("subscribes", [False, True])
+@simulated
+async def test_a_former_reader_that_computes_at_once_holds_up_no_publisher(world, tmp_path, subscribes):
+    house = House(world, tmp_path)
+    writer, reader = await house.node("writer"), await house.node("reader")
+    await house.publish(writer, 1, keep=True)
+    assert await current(reader) == 1
+    has_read = asyncio.Event()
+
+    async def read_and_compute():
+        if subscribes:
+            async with reader.node.subscribe(TOPIC) as subscription:
+                await anext(subscription)
+        else:
+            await reader.node.current(TOPIC)
+        reader.stop()
+        has_read.set()
+
+    reading = reader.run(read_and_compute())
+    await has_read.wait()
+    await asyncio.sleep(0.1)
+    assert await writer.run(writer.node.publish(TOPIC, 2, wait=True)) == 0
+    await writer.run(writer.node.flush(timeout=10))
+    reader.resume()
+    await reading
