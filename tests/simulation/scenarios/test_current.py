@@ -147,6 +147,25 @@ async def test_only_a_slow_read_over_existing_connections_is_announced(world, tm
     assert announced == [True, False]
 
 
+@simulated
+async def test_a_former_subscriber_that_polls_warns_of_no_dead_publisher(world, tmp_path, caplog):
+    house = House(world, tmp_path)
+    writer, other, reader = [await house.node(name) for name in ("writer", "other", "reader")]
+    await house.publish(writer, 1, keep=True)
+    await other.run(other.node.publish("other", 0, keep=True))
+
+    async def read_one():
+        async with reader.node.subscribe("other") as subscription:
+            await anext(subscription)
+
+    await reader.run(read_one())
+    other.kill()
+    for _ in range(5):
+        await asyncio.sleep(3)
+        assert await current(reader) == 1
+    assert "lost publisher" not in caplog.text
+
+
 @pytest.mark.parametrize("subscribes", [False, True])
 @simulated
 async def test_a_former_reader_that_computes_at_once_holds_up_no_publisher(world, tmp_path, subscribes):
