@@ -13,6 +13,7 @@ import argparse
 import asyncio
 import glob
 import hashlib
+import logging
 import math
 import os
 import sys
@@ -107,6 +108,8 @@ async def share(node: covey.Node, path: Path, name: str, receivers: int) -> None
             finished.add(call.peer.uuid)
             print(f"{call.peer.name} has the file", file=sys.stderr)
 
+    # A repeated request queues blocks twice, so a receiver may leave without messages although it has the file.
+    logging.getLogger("covey.mesh.topics.publishing.uploads").setLevel(logging.ERROR)
     modified = await modification_time(path)
     with path.open("rb") as file:
         manifest = await scan(file)

@@ -110,3 +110,14 @@ async def test_only_a_regular_file_is_replaced(lan, tmp_path, create):
     fetching = await cluster.fetch(0, "--timeout", "0.1")
     assert await fetching.wait() == 2
     assert "regular file" in fetching.errors()
+
+
+async def test_a_repeated_request_causes_no_warning(lan, tmp_path):
+    cluster = Cluster(lan, tmp_path)
+    # A block takes so long that the receiver asks again, and has finished before the second copy arrives.
+    cluster.sender.shell("tc qdisc change dev eth0 root tbf rate 3mbit burst 16k limit 100k")
+    cluster.file.write_bytes(random.Random(3).randbytes(2 << 20))
+    sharing = await cluster.share("--receivers", "1")
+    await cluster.expect_copy(await cluster.fetch())
+    assert await sharing.wait() == 0
+    assert "subscriber" not in sharing.errors()
