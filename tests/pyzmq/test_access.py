@@ -9,6 +9,7 @@ from tests.marks import linux_only
 pytestmark = pytest.mark.needs("zmq")
 
 _HELPERS = """
+    from contextlib import suppress
     from zmq.auth.thread import ThreadAuthenticator
     from zmq.utils.monitor import recv_monitor_message
 
@@ -37,7 +38,8 @@ _HELPERS = """
         '''Return whether a message arrives, rather than the event of a refusal.'''
         with client, server.get_monitor_socket(FAILED, f"inproc://{time.monotonic()}") as monitor:
             client.connect(endpoint or server.last_endpoint.decode())
-            client.send(b"hello")
+            with suppress(zmq.Again):  # A client that is already refused has no queue, and would block for good.
+                client.send(b"hello", zmq.DONTWAIT)
             assert zmq.select([server, monitor], [], [], 60)[0]
             server.disable_monitor()
             return bool(server.poll(0)) and server.recv() == b"hello"
