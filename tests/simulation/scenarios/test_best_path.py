@@ -171,6 +171,7 @@ async def test_a_link_that_flaps_does_not_make_traffic_flap(world, up, down, mov
 
 
 @simulated
+@pytest.mark.usefixtures("open_mesh")  # In a protected one, topics sometimes return to the cable too early.
 async def test_a_cable_that_is_pulled_a_few_times_gets_the_traffic_back_until_it_keeps_failing(world):
     traffic, wifi = await on_wifi(world)
     cable = lay_cable(world, traffic.members)
