@@ -42,7 +42,7 @@ _INTERNAL = {
     "EventStream": "end attach_reader put",
     "Keeper": "confirm deliver_to find forget may_hold publisher_entered",
     "Offer": "reconfigure stop_checks",
-    "Serving": "capacity limit run start tasks",
+    "Serving": "capacity limit pause run start tasks",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""
