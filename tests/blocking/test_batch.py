@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -17,6 +18,7 @@ import covey.blocking as covey
 from covey.blocking.batch import Burst
 from covey.blocking.helper import helper
 from covey.blocking.program import program
+from covey.blocking.signals import Lock
 from tests.waiting import blocking_until
 
 _PROGRAM = Path(__file__).with_name("burst_scenarios.py")
@@ -204,7 +206,10 @@ class Cycles:
         """Send a burst after a pause, and return how many messages are held after each call."""
         self.now += 0.1
         held = []
-        with socket._fast.loop.lock:  # This keeps the helper out.
+        # The lock keeps the helper out. If the loop saw it waiting, it would stop before it is idle. It would then
+        # run after each call, and write the batch.
+        uncontended = property(lambda _: False, lambda lock, value: vars(lock).update(is_contended=value))
+        with socket._fast.loop.lock, patch.object(Lock, "is_contended", uncontended, create=True):
             for _ in range(length):
                 socket.send(b"%d" % self.sent)
                 self.sent += 1
