@@ -508,7 +508,10 @@ def _is_within_a_second(part: Any, read: Any) -> bool:
             with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
                 candidates.append(part.astimezone())
     elif isinstance(part, datetime) and read.tzinfo is None:
-        read = read.replace(tzinfo=UTC)  # Any other zone would be hidden.
+        # Any zone but UTC would be hidden. London must not pass for it, or a program would fail only in summer.
+        if part.tzinfo and part.tzinfo.utcoffset(None) != timedelta(0):
+            return False
+        read = read.replace(tzinfo=UTC)
     return any(abs(candidate - read) < _SECOND for candidate in candidates)
 
 

@@ -106,6 +106,15 @@ EXACT = datetime.datetime(2026, 3, 1, 14, 30, 15, 250_000)
 IN_BERLIN = EXACT.replace(tzinfo=datetime.timezone(datetime.timedelta(hours=1)))
 
 
+class London(datetime.tzinfo):
+    """Behaves as `ZoneInfo` does in winter. Not every system has the database of zones."""
+
+    def utcoffset(self, at):
+        return None if at is None else datetime.timedelta(0)
+
+    dst = utcoffset
+
+
 @pytest.mark.parametrize(
     ("value", "serialize"),
     [
@@ -113,6 +122,7 @@ IN_BERLIN = EXACT.replace(tzinfo=datetime.timezone(datetime.timedelta(hours=1)))
         (EXACT, "{:%Y-%m-%d %H:%M}".format),
         (EXACT, "{:%Y-%m-%d}".format),
         (IN_BERLIN, "{:%Y-%m-%d %H:%M:%S}".format),
+        (EXACT.replace(tzinfo=London()), "{:%Y-%m-%d %H:%M:%S}".format),
         (EXACT.date(), lambda day: day.year),
         (EXACT.date(), "{:%Y-**-**}".format),
         (EXACT.date(), "{:%Y-01-01}".format),
