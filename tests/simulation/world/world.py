@@ -7,9 +7,11 @@ import functools
 import gc
 import inspect
 import logging
+import os
 import random
 import traceback
 from contextlib import contextmanager
+from unittest.mock import patch
 
 from covey import unexpected
 
@@ -126,6 +128,7 @@ class World:
             long_time_slices(),
             _seeded(self.seed),
             _without_collections(),
+            _without_chosen_interface(),
             simulated_system(self),
             hashes_by_number(),
         ):
@@ -219,3 +222,11 @@ def simulated(test=None, *, seed=0, time_limit=86400.0):
     signature = inspect.signature(test)
     run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
     return run
+
+
+@contextmanager
+def _without_chosen_interface():
+    """Ignore `COVEY_INTERFACE`, which names an interface of the real machine."""
+    with patch.dict(os.environ):
+        os.environ.pop("COVEY_INTERFACE", None)
+        yield
