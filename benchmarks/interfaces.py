@@ -76,7 +76,7 @@ async def measure_changes(layout: str, count: int, pid: int) -> None:
         "all containers stop": lambda: ip("".join(f"link set end{n} down\n" for n in range(count)), pid),
     }
     async with covey.Node(trust="open") as node, node.offer("web", 80, check="none"):
-        await asyncio.sleep(3)
+        await asyncio.sleep(8)  # A node first imports the modules that it may need later.
         for name, change in changes.items():
             longest = await longest_iteration(asyncio.ensure_future(asyncio.to_thread(change)))
             print(f"  {name}: {1000 * longest:.1f} ms")
