@@ -508,7 +508,7 @@ def _is_within_a_second(part: Any, read: Any) -> bool:
             with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
                 candidates.append(part.astimezone())
     elif isinstance(part, datetime) and read.tzinfo is None:
-        # Any zone but UTC would be hidden. London must not pass for it, or a program would fail only in summer.
+        # Any zone but UTC would be hidden, even one such as Europe/London that has no offset in winter.
         if part.tzinfo and part.tzinfo.utcoffset(None) != timedelta(0):
             return False
         read = read.replace(tzinfo=UTC)
