@@ -7,7 +7,7 @@ import os
 import random
 import sys
 import threading
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -166,9 +166,11 @@ async def test_notifications_lead_to_the_same_rows_as_a_new_list(lan, seed) -> N
         for _ in range(30):
             commands = [random_command(chance) for _ in range(4)]
             host.shell("".join(f"ip {command} 2>/dev/null || true\n" for command in commands))
-            with suppress(TimeoutError):
+            # The kernel sets a carrier later, so a second comparison could catch that change between its two lists.
+            try:
                 await until(lambda: not differences(host), timeout=3)
-            assert not differences(host), commands
+            except TimeoutError:
+                pytest.fail(f"after {commands}, these rows differ: {differences(host)}")
 
 
 async def test_readers_share_the_last_rows_during_a_large_burst_and_then_get_the_new_ones(
