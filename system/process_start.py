@@ -24,9 +24,8 @@ def _age() -> float:
     return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - started_by)
 
 
-_age_at_import = (
-    _age()
-)  # This is read first, so that a delay between the two readings cannot make the start earlier.
+# The age is read first, so that a delay between the two readings cannot make the start earlier.
+_age_at_import = _age()
 _started_at = time.monotonic() - _age_at_import
 
 
