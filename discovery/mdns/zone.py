@@ -139,7 +139,11 @@ class Zone:
 
         try:
             return LinkResponder(self.interfaces)
-        except OSError:
+        except OSError as error:
+            if error.errno == errno.ENODEV:
+                # An address has just been removed. `_watch_interfaces` adds the remaining ones.
+                self.interfaces = ()
+                return LinkResponder(self.interfaces)
             # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
             self._ipv6 = False
             self.interfaces = tuple(interface for interface in self.interfaces if interface.family == 4)

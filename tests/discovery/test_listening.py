@@ -69,7 +69,9 @@ async def start_listener(host, listener):
     if arguments is None:
         await host.start([sys.executable, "-c", NAMED_SOCKET])
     else:
-        await host.start(covey_command(*arguments, "--interface", "eth1"))
+        program = await host.start(covey_command(*arguments, "--interface", "eth1"))
+    if listener == "invitation":  # It refuses to start on an interface without an address.
+        await program.read_until("covey join")
     await until(lambda: len({port for _, port in listeners_of(host)}) == count)
     return count
 

@@ -58,6 +58,15 @@ input()
 """A device that stops sending its pointer after a line of input. Avahi does so for all programs of a machine while one
 of them lists the pointer as a known answer."""
 
+CHANGE_DURING_START = """
+import subprocess
+from covey.discovery.mdns import zone
+async def change_address(_):
+    subprocess.run("ip -4 addr flush dev eth0; ip addr add 10.77.0.99/24 dev eth0", shell=True, check=True)
+zone.run_with_subprocess = change_address
+"""
+"""Changes the address at the time when zeroconf is imported, which is after the interfaces have been chosen."""
+
 
 def ports(browser):
     return {service.name: service.port for service in browser.services}
@@ -86,6 +95,13 @@ async def test_a_service_that_starts_before_its_network_takes_a_free_name(lan, c
             assert advertisement.service.host == alone.host
             async with covey.browse("_http._tcp") as browser:
                 await until(lambda: ports(browser) == {"Kitchen": 80, "Kitchen-2": 8080})
+
+
+async def test_a_service_whose_address_changes_while_it_starts_is_announced_at_the_new_one(lan):
+    server, client = lan(2).hosts
+    browser = await covey_mdns(client, "browse", "_http._tcp")
+    await server.start([sys.executable, "-c", CHANGE_DURING_START + ADVERTISE])
+    assert (await browser.read_json(kind="found"))["addresses"] == ["10.77.0.99"]
 
 
 async def test_a_service_keeps_a_name_that_is_free_on_its_new_link(lan):
