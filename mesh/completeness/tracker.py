@@ -78,7 +78,7 @@ class Unheard(Value):
     @property
     def text(self) -> str:
         """A line that says why a result may lack some nodes; empty if nothing suggests that."""
-        return f"some nodes may be missing: {'; '.join(self.reasons)}" if self.reasons else ""
+        return _describe_missing(self.reasons) if self.reasons else ""
 
 
 class Completeness:
@@ -169,17 +169,19 @@ class Completeness:
             includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
         """
         members = self._count_silent_members()
+        return Unheard(self._why_unheard(includes_overdue=includes_overdue), members)
+
+    def _why_unheard(self, *, includes_overdue: bool = False) -> list[str]:
         gaps = [gap for gap in self._check(self._deadlines.now()) if gap.is_certain]
-        return Unheard(self._reasons(gaps, includes_overdue=includes_overdue), members)
+        return self._reasons(gaps, includes_overdue=includes_overdue)
 
     def unheard_holders(self) -> str:
         """Return which members have never answered this new node, although they may hold values; empty for none."""
-        unheard = self.unheard()
         if not self._connections.table.peers:
-            return "; ".join(unheard.reasons)
+            return "; ".join(self._why_unheard())
         members = self.missing_members.count_possible_holders()
-        if unheard.reasons and not self._census.has_arrived:
-            members = max(members, unheard.members)
+        if not self._census.has_arrived and self._why_unheard():
+            members = max(members, self._count_silent_members())
         return f"{_count(members, 'member')} not answered" if members else ""
 
     async def unheard_providers(self, service: str, tags: Sequence[str]) -> list[str]:
@@ -223,10 +225,10 @@ class Completeness:
 
     def warn_of_missing(self, *, includes_overdue: bool = False) -> None:
         """Log, at most once, that a result may lack the nodes or servers that have not answered; see `unheard`."""
-        text = self.unheard(includes_overdue=includes_overdue).text
-        if text and not self._has_warned:
+        reasons = self._why_unheard(includes_overdue=includes_overdue)
+        if reasons and not self._has_warned:
             self._has_warned = True
-            _log.warning("%s", text)
+            _log.warning("%s", _describe_missing(reasons))
 
     def accept_solitude(self) -> None:
         """Note that this node's messages need no peer, because it delivers them to clients of its own."""
@@ -511,6 +513,10 @@ class Completeness:
         end = min(self._services_due, limit + timeouts.SERVICES.seconds)
         if now < end:
             yield _Gap("a new peer has not listed its services", end, end)
+
+
+def _describe_missing(reasons: list[str]) -> str:
+    return f"some nodes may be missing: {'; '.join(reasons)}"
 
 
 def _describe_unreached(number: int) -> str:

@@ -96,7 +96,7 @@ class Arrivals:
 
     def _mark_overdue(self) -> None:
         """Stop expecting the nodes that have run out of time."""
-        if self._loop.time() < self.expected_until():
+        if not self._progress_at or self._loop.time() < self.expected_until():
             return
         for key in list(self._progress_at):
             if key in self._seeds:

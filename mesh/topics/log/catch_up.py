@@ -19,6 +19,7 @@ class Start(Value):
         lookback: it also gets the messages without `keep` of this many nanoseconds before.
         position, has_numbers: what it has from an earlier cursor; see `Reader`.
         is_keeper: it also gets the forget notices from before it began.
+        is_snapshot: it gets no later messages.
     """
 
     began: int
@@ -26,6 +27,7 @@ class Start(Value):
     position: int = 0
     has_numbers: bool = False
     is_keeper: bool = False
+    is_snapshot: bool = False
 
     @property
     def since(self) -> int:

@@ -33,6 +33,8 @@ sent. That is far more than any path holds."""
 _FLUSH_BYTES: Final = 128 << 10
 """After this many bytes, the multiplexer finds out whether the kernel takes more. Frames that it has written beyond
 that could not be overtaken or dropped."""
+_MAX_SHORT_BYTES: Final = 1024
+"""A batch of this size fits into one packet with the frames before it, and so does not delay them on a slow path."""
 _FRAME_OVERHEAD: Final = 60
 """The bytes that a frame takes on the path besides its piece."""
 _MIN_SHARED_MESSAGE_BYTES: Final = 256
@@ -152,6 +154,13 @@ class Multiplexer:
                 self._carrier.flush()
         finally:
             self.is_sending = False
+
+    def write_short_answer(self, cursor: Cursor) -> None:
+        """Add a cursor's only batch to the carrier's next flush if it is short. That saves a packet and a wake-up."""
+        is_short = len(cursor.unsent) == 1 and len(cursor.unsent[0].content) <= _MAX_SHORT_BYTES
+        is_only_one_ready = len(self._ready) == 1 and cursor in self._ready
+        if is_short and is_only_one_ready and self._has_room():
+            self._write_until_poll()
 
     def _write_until_poll(self) -> None:
         """Write the frames for one flush.

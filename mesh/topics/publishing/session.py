@@ -312,6 +312,8 @@ class Session(Recipient):
         has_keeper = bool(content.stored.keepers) and not request.is_barrier
         stored = self._stored_patterns() if has_keeper else None
         self.write(encode(Opened(request.id, positions, has_keeper, cursor.may_undercount, stored)))
+        if request.is_snapshot:
+            multiplexer.write_short_answer(cursor)
         self.has_ended = False
         if has_keeper:
             since = request.stored_since if request.wants & WANTS_HISTORY else 0
@@ -339,7 +341,14 @@ class Session(Recipient):
                 connected_for=request.connected_for,
             )
             began = max(1, sent_at - request.age)
-        start = Start(began, request.lookback, request.position, request.has_numbers, request.is_keeper)
+        start = Start(
+            began,
+            request.lookback,
+            request.position,
+            request.has_numbers,
+            request.is_keeper,
+            request.is_snapshot,
+        )
         past = None
         if follows and (held := self._held.get((pattern.text, pattern.is_exact))) is not None:
             held_cursor, undivided = held
