@@ -508,10 +508,10 @@ def _is_within_a_second(part: Any, read: Any) -> bool:
             with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
                 candidates.append(part.astimezone())
     elif isinstance(part, datetime) and read.tzinfo is None:
-        # Any zone but UTC would be hidden, even one such as Europe/London that has no offset in winter.
-        if part.tzinfo and part.tzinfo.utcoffset(None) != timedelta(0):
-            return False
-        read = read.replace(tzinfo=UTC)
+        # The JSON may omit the zone, because the message does not carry it either: it has the time in UTC.
+        candidates = [part.replace(tzinfo=None)]
+        with suppress(OverflowError):
+            candidates.append(part.astimezone(UTC).replace(tzinfo=None))
     return any(abs(candidate - read) < _SECOND for candidate in candidates)
 
 

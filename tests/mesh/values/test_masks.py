@@ -106,23 +106,13 @@ EXACT = datetime.datetime(2026, 3, 1, 14, 30, 15, 250_000)
 IN_BERLIN = EXACT.replace(tzinfo=datetime.timezone(datetime.timedelta(hours=1)))
 
 
-class London(datetime.tzinfo):
-    """Behaves as `ZoneInfo` does in winter. Not every system has the database of zones."""
-
-    def utcoffset(self, at):
-        return None if at is None else datetime.timedelta(0)
-
-    dst = utcoffset
-
-
 @pytest.mark.parametrize(
     ("value", "serialize"),
     [
         (EXACT, for_display),
         (EXACT, "{:%Y-%m-%d %H:%M}".format),
         (EXACT, "{:%Y-%m-%d}".format),
-        (IN_BERLIN, "{:%Y-%m-%d %H:%M:%S}".format),
-        (EXACT.replace(tzinfo=London()), "{:%Y-%m-%d %H:%M:%S}".format),
+        (IN_BERLIN, "{:%Y-%m-%d %H:%M}".format),
         (EXACT.date(), lambda day: day.year),
         (EXACT.date(), "{:%Y-**-**}".format),
         (EXACT.date(), "{:%Y-01-01}".format),
@@ -152,6 +142,8 @@ def test_a_time_or_decimal_whose_json_may_hide_a_part_is_refused(value, serializ
         (EXACT, "{:%Y-%m-%dT%H:%M:%SZ}".format),
         (EXACT, lambda at: int(at.timestamp())),
         (EXACT.replace(tzinfo=datetime.UTC), "{:%Y-%m-%d %H:%M:%S}".format),
+        (IN_BERLIN, "{:%Y-%m-%d %H:%M:%S}".format),
+        (IN_BERLIN, lambda at: f"{at.astimezone(datetime.UTC):%Y-%m-%d %H:%M:%S}"),
         (IN_BERLIN, to_the_second),
         (IN_BERLIN, lambda at: int(1000 * at.timestamp())),
         (EXACT.time(), "{:%H:%M:%S}".format),
