@@ -9,6 +9,7 @@ from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import create_autospec
 from uuid import UUID
 
 import pytest
@@ -16,8 +17,11 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.log import cursor
+from covey.mesh.topics.log.multiplexer import Multiplexer
 from covey.mesh.topics.properties import WAITED, encode_properties, join
+from covey.mesh.topics.subscribing.snapshot import Collection
 from covey.mesh.topics.wire import nearby_name
+from covey.transports.stream import StreamLink
 from tests.marks import linux_only
 from tests.mesh.topics.ends import Publisher, new_reader
 from tests.waiting import until
@@ -69,6 +73,31 @@ async def test_a_frame_in_the_arena_can_be_read_after_its_publisher_has_closed()
         publisher.publish("t", frame)
         await publisher.socket.close(60_000)
         assert (await anext(near)).data == frame
+
+
+@pytest.mark.parametrize(("size", "writes"), [(None, 1), (4, 1), (5000, 2)])
+async def test_a_short_answer_to_a_read_takes_one_write(monkeypatch, size, writes):
+    monkeypatch.setattr(Multiplexer, "poll_if_needed", lambda _: None)  # A timer calls it.
+    async with Publisher() as publisher, asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
+        reader = new_reader(tasks)
+        stack.push_async_callback(reader.close)
+        values = [] if size is None else [bytes(size)]
+        for data in values:
+            flags, content = join(0, data, b"", keep=True)
+            publisher.publish("t", content, flags, keep=1)
+        reader.peer_entered(Peer(UUID(int=2), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
+
+        async def read():
+            async with Collection("t", reader.open, reader.remove, 0) as snapshot:
+                await reader.wait_complete(snapshot)
+            return [message.data for message in snapshot.result()], snapshot.missed
+
+        assert await read() == (values, 0)
+        write = create_autospec(StreamLink._write, side_effect=StreamLink._write)
+        monkeypatch.setattr(StreamLink, "_write", write)
+        assert await read() == (values, 0)
+        (pipe,) = publisher.subscribers
+        assert [call.args[0] for call in write.call_args_list].count(pipe.link) == writes
 
 
 def numbered(random: Random) -> list[bytes]:
