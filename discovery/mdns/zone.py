@@ -139,8 +139,9 @@ class Zone:
 
         try:
             return LinkResponder(self.interfaces)
-        except OSError as error:
-            if error.errno == errno.ENODEV:
+        except (OSError, RuntimeError) as error:
+            # zeroconf raises RuntimeError for an interface that has no IPv6 address.
+            if isinstance(error, RuntimeError) or error.errno == errno.ENODEV:
                 # An address has just been removed. `_watch_interfaces` adds the remaining ones.
                 self.interfaces = ()
                 return LinkResponder(self.interfaces)

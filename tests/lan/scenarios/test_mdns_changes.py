@@ -59,13 +59,13 @@ input()
 of them lists the pointer as a known answer."""
 
 CHANGE_DURING_START = """
-import subprocess
+import subprocess, sys
 from covey.discovery.mdns import zone
-async def change_address(_):
-    subprocess.run("ip -4 addr flush dev eth0; ip addr add 10.77.0.99/24 dev eth0", shell=True, check=True)
-zone.run_with_subprocess = change_address
+async def change(_):
+    subprocess.run(sys.argv[1], shell=True, check=True)
+zone.run_with_subprocess = change
 """
-"""Changes the address at the time when zeroconf is imported, which is after the interfaces have been chosen."""
+"""Runs its argument at the time when zeroconf is imported, which is after the interfaces have been chosen."""
 
 
 def ports(browser):
@@ -97,11 +97,20 @@ async def test_a_service_that_starts_before_its_network_takes_a_free_name(lan, c
                 await until(lambda: ports(browser) == {"Kitchen": 80, "Kitchen-2": 8080})
 
 
-async def test_a_service_whose_address_changes_while_it_starts_is_announced_at_the_new_one(lan):
+@pytest.mark.parametrize(
+    ("change", "address"),
+    [
+        ("ip -4 addr flush dev eth0; ip addr add 10.77.0.99/24 dev eth0", "10.77.0.99"),
+        ("ip link del eth1", "10.77.0.1"),
+    ],
+)
+async def test_a_service_starts_although_an_address_disappears_at_that_moment(lan, change, address):
     server, client = lan(2).hosts
+    server.add_interface("eth1", "10.88.0.1/24", network="br1")
+    server.shell("ip addr add fe80::1/64 dev eth1 nodad")
     browser = await covey_mdns(client, "browse", "_http._tcp")
-    await server.start([sys.executable, "-c", CHANGE_DURING_START + ADVERTISE])
-    assert (await browser.read_json(kind="found"))["addresses"] == ["10.77.0.99"]
+    await server.start([sys.executable, "-c", CHANGE_DURING_START + ADVERTISE, change])
+    assert address in (await browser.read_json(kind="found"))["addresses"]
 
 
 async def test_a_service_keeps_a_name_that_is_free_on_its_new_link(lan):
