@@ -498,6 +498,7 @@ def _is_within_a_second(part: Any, read: Any) -> bool:
     """Return whether a time or a duration differs by less than a second from what was read back."""
     if read is None or isinstance(part, Decimal):
         return False
+    is_sent_in_utc = type(part) is datetime  # Other times are sent as text, with their zone.
     if isinstance(part, time):
         part = datetime.combine(date.min, part)
         read = datetime.combine(date.min, read)
@@ -508,7 +509,8 @@ def _is_within_a_second(part: Any, read: Any) -> bool:
             with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
                 candidates.append(part.astimezone())
     elif isinstance(part, datetime) and read.tzinfo is None:
-        # The JSON may omit the zone, because the message does not carry it either: it has the time in UTC.
+        if not is_sent_in_utc:
+            return False
         candidates = [part.replace(tzinfo=None)]
         with suppress(OverflowError):
             candidates.append(part.astimezone(UTC).replace(tzinfo=None))

@@ -113,6 +113,7 @@ IN_BERLIN = EXACT.replace(tzinfo=datetime.timezone(datetime.timedelta(hours=1)))
         (EXACT, "{:%Y-%m-%d %H:%M}".format),
         (EXACT, "{:%Y-%m-%d}".format),
         (IN_BERLIN, "{:%Y-%m-%d %H:%M}".format),
+        (IN_BERLIN.timetz(), "{:%H:%M:%S}".format),
         (EXACT.date(), lambda day: day.year),
         (EXACT.date(), "{:%Y-**-**}".format),
         (EXACT.date(), "{:%Y-01-01}".format),
