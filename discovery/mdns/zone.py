@@ -115,8 +115,7 @@ class Zone:
         self._refresh_properties = refresh_properties
 
     async def __aenter__(self) -> Self:
-        current = current_interfaces(self._pins, ipv6=self._ipv6)
-        self.interfaces = _assigned(current or usable_interfaces(self._pins))
+        self.interfaces = self._initial_interfaces()
         await run_with_subprocess(partial(import_between_forks, "zeroconf.asyncio"))
         from zeroconf.asyncio import AsyncZeroconf
 
@@ -134,17 +133,19 @@ class Zone:
         self._task = asyncio.create_task(self._watch_interfaces(), name="mdns interfaces")
         return self
 
+    def _initial_interfaces(self) -> tuple[Interface, ...]:
+        current = current_interfaces(self._pins, ipv6=self._ipv6)
+        return _assigned(current or usable_interfaces(self._pins))
+
     def _open_responder(self) -> LinkResponder:
         from .responder import LinkResponder
 
         try:
             return LinkResponder(self.interfaces)
-        except (OSError, RuntimeError) as error:
-            # zeroconf raises RuntimeError for an interface that has no IPv6 address.
-            if isinstance(error, RuntimeError) or error.errno == errno.ENODEV:
-                # An address has just been removed. `_watch_interfaces` adds the remaining ones.
-                self.interfaces = ()
-                return LinkResponder(self.interfaces)
+        except (OSError, RuntimeError):  # zeroconf raises RuntimeError if an IPv6 address has disappeared.
+            if (interfaces := self._initial_interfaces()) != self.interfaces:
+                self.interfaces = interfaces
+                return self._open_responder()
             # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
             self._ipv6 = False
             self.interfaces = tuple(interface for interface in self.interfaces if interface.family == 4)
