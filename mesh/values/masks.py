@@ -37,6 +37,7 @@ from .iterators import replayed
 from .models import is_binary, is_root_model, pydantic_fields
 from .parts import replace_parts, types_in
 from .serializers import Serializers, dump_with_hook, has_own_json, serializers_of_each
+from .tables import is_pandas_time
 
 _log = get_logger(__name__)
 
@@ -498,7 +499,8 @@ def _is_within_a_second(part: Any, read: Any) -> bool:
     """Return whether a time or a duration differs by less than a second from what was read back."""
     if read is None or isinstance(part, Decimal):
         return False
-    is_sent_in_utc = type(part) is datetime  # Other times are sent as text, with their zone.
+    # Other times are sent as text, with their zone.
+    is_sent_in_utc = type(part) is datetime or is_pandas_time(part)
     if isinstance(part, time):
         part = datetime.combine(date.min, part)
         read = datetime.combine(date.min, read)
