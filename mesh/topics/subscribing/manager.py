@@ -124,7 +124,8 @@ class SubscriptionManager(Registry):
         if self._closed:
             subscription.end()
             return
-        self._register(subscription, is_connected=0 < len(self._connections) == len(self._peers))
+        follows_all = 0 < len(self._connections) + len(self._waiting) == len(self._peers)
+        self._register(subscription, follows_all=follows_all)
         self.interests.add(subscription)
         for connection in self._connections.values():
             connection.subscribe(subscription)

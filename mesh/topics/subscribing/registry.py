@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ..inbox import Inbox
 
 _QUICK_READ = 0.1
-"""Seconds for which a read over existing connections is not announced. Announcing its start and its end wakes every
+"""Seconds for which a read from known publishers is not announced. Announcing its start and its end wakes every
 node of the mesh, and matters only to publishers that must expect a connection."""
 
 
@@ -48,10 +48,10 @@ class Registry:
         """All open subscriptions."""
         return self.by_id.values()
 
-    def _register(self, subscription: Inbox[Any], *, is_connected: bool) -> None:
-        """Add a subscription. `is_connected` says whether the node has a connection to every publisher."""
+    def _register(self, subscription: Inbox[Any], *, follows_all: bool) -> None:
+        """Add a subscription. `follows_all` says whether each publisher has a connection, or has been asked before."""
         self.check_limits(subscription)
-        if subscription.is_snapshot and is_connected and not self._is_announced:
+        if subscription.is_snapshot and follows_all and not self._is_announced:
             self._slow_read_timer.set(asyncio.get_running_loop().time() + _QUICK_READ)
         elif not subscription.is_watch:
             self._announce(subscription)

@@ -108,9 +108,15 @@ async def test_a_node_that_has_only_read_is_no_subscriber_and_misses_nothing(wor
     assert "lost" not in caplog.text
 
 
+@pytest.mark.parametrize("other_publishers", [0, 20])
 @simulated
-async def test_only_a_slow_read_over_existing_connections_is_announced(world, tmp_path, monkeypatch):
+async def test_only_a_slow_read_from_known_publishers_is_announced(
+    world, tmp_path, monkeypatch, other_publishers
+):
     house = House(world, tmp_path)
+    for number in range(other_publishers):
+        other = await house.node(f"other-{number}")
+        await other.run(other.node.publish("other", number, keep=True))
     writer, reader = await house.node("writer"), await house.node("reader")
     await house.publish(writer, 1, keep=True)
     announced = []
