@@ -29,7 +29,7 @@ __all__: list[str] = dir(covey)
 
 def __getattr__(name: str) -> Any:
     is_private = name.startswith("_") and name != "__version__"
-    # `from . import logs` asks here first, and must not get `covey.logs`.
+    # `from . import logs` asks here first, and must not get `covey.util.logs`.
     if is_private or name == "logs":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(covey, name)

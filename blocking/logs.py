@@ -19,10 +19,10 @@ from functools import partial
 from queue import Empty
 from typing import Any, Final
 
-from covey.forked import hold_during_fork
-from covey.logs import get_logger
-from covey.native import native
 from covey.system import greenlets
+from covey.util.forked import hold_during_fork
+from covey.util.logs import get_logger
+from covey.util.native import native
 
 from .signals import Lock
 

@@ -9,8 +9,8 @@ from selectors import EVENT_READ
 from time import monotonic
 from typing import Final
 
-from covey.internals import call_reader
-from covey.native import POLLIN, native
+from covey.util.internals import call_reader
+from covey.util.native import POLLIN, native
 
 from .helper import TICK
 from .loop import Loop

@@ -8,7 +8,7 @@ from math import inf
 from time import monotonic
 from typing import Any, Final
 
-from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI
+from covey.util.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI
 
 from .batch import note_wait, open_batches, send_own_batches
 from .signals import signals

@@ -16,8 +16,8 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakSet, ref
 
-from covey.internals import assigned_variable, innermost_frames
-from covey.logs import get_logger
+from covey.util.internals import assigned_variable, innermost_frames
+from covey.util.logs import get_logger
 
 _log = get_logger(__name__)
 _MAX_LEFT_OPEN = 2

@@ -18,8 +18,8 @@ import threading
 from contextlib import suppress
 from typing import Final
 
-from covey.internals import handled_exception
-from covey.native import is_patched
+from covey.util.internals import handled_exception
+from covey.util.native import is_patched
 
 from .signals import signals
 

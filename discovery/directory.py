@@ -13,7 +13,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .sighting import Sighting
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from covey.errors import InterfaceError
-from covey.system.interface import Flag, Interface
-from covey.system.interfaces import list_interfaces
-from covey.values import Value
+from covey.system.interface_lookup import list_interfaces
+from covey.system.interface_record import Flag, Interface
+from covey.util.values import Value
 
 from .topology import Role, roles_of
 

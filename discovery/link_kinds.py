@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from contextlib import suppress
 
-from covey.system.interfaces import is_wireless, route_source
+from covey.system.interface_lookup import is_wireless, route_source
 
 from .interfaces import current_candidates
 from .topology import Role

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from covey.system.interface import Interface
-from covey.system.interfaces import list_interfaces, route_source
+from covey.system.interface_lookup import list_interfaces, route_source
+from covey.system.interface_record import Interface
 from covey.system.ip_state import filters_reverse_paths
 
 from .sighting import Place

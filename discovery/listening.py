@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from covey.errors import ResourceError
-from covey.logs import get_logger
-from covey.system.interface import Flag, Interface
+from covey.system.interface_lookup import zone_number
+from covey.system.interface_record import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
-from covey.system.interfaces import zone_number
+from covey.util.logs import get_logger
 
 from .interfaces import current_candidates, is_pinned
 

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from msgspec import field
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .sighting import Sighting
 

@@ -9,7 +9,7 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, InterfaceError
 
 if TYPE_CHECKING:
-    from covey.system.interface import Interface
+    from covey.system.interface_record import Interface
 
 _SAME_HOST, _SAME_NETWORK, _SAME_LINK, _ELSEWHERE, _OTHER_LOOPBACK = range(5)
 

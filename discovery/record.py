@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from uuid import UUID
 
-from covey.values import Value
+from covey.util.values import Value
 
 
 class Discard(enum.Enum):

@@ -8,8 +8,8 @@ from uuid import UUID
 from msgspec import field
 
 from covey.errors import EndpointError
-from covey.system.interfaces import zone_of
-from covey.values import Value
+from covey.system.interface_lookup import zone_of
+from covey.util.values import Value
 
 UUID_VERSION = 8
 """UUID version of nodes that announce (RFC 9562, section 5.8): a node that receives their plain beacon waits for the

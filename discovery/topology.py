@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable
 
-from covey.system.interface import Flag, Hardware, Interface
+from covey.system.interface_record import Flag, Hardware, Interface
 
 
 class Role(enum.Enum):

@@ -62,7 +62,7 @@ def convert_docstring(_app, what, _name, obj, _options, lines):
 
 
 def hide_placeholder_defaults(_app, _what, _name, _object, _options, signature, return_annotation):
-    """Show the required fields of a `covey.values.Value` without their placeholder default."""
+    """Show the required fields of a `covey.util.values.Value` without their placeholder default."""
     return signature and re.sub(r" ?= ?(Ellipsis|\.\.\.)", "", signature), return_annotation
 
 

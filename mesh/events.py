@@ -6,7 +6,7 @@ import enum
 from collections.abc import Sequence
 from typing import TypeAlias
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .peer import ExitReason, Peer
 

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from covey.discovery.beacon.codec import PORT
 from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
-from covey.values import Value
+from covey.util.values import Value
 
 if TYPE_CHECKING:
     import asyncio

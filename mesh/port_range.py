@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Final, TypeAlias, TypeVar
 
 from covey.errors import OptionError
-from covey.logs import get_logger
-from covey.values import Value
+from covey.util.logs import get_logger
+from covey.util.values import Value
 
 T = TypeVar("T")
 PortsOption: TypeAlias = "str | range | tuple[int, int]"

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
-from covey import timers
 from covey.errors import StateError
-from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
+from covey.util import timers
+from covey.util.marks import asynchronous
 
 from .events import (
     AnyEvent,

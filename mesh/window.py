@@ -10,7 +10,7 @@ from collections import deque
 from itertools import takewhile
 from math import inf
 
-from covey.values import Value
+from covey.util.values import Value
 
 _TARGET_DELAY = 0.02
 """Seconds that the pieces in flight may add to the round-trip time. Every other message on the path waits that long.

@@ -13,8 +13,8 @@ from covey.errors import (
     StateError,
     WouldBlock,
 )
-from covey.marks import fast_path, role
 from covey.security.mechanism import Security
+from covey.util.marks import fast_path, role
 
 from .pipe import Pipe
 from .receiving import Receiver

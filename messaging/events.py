@@ -8,10 +8,10 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Self
 
-from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close
 from covey.transports.zmtp.events import PeerProperties
-from covey.values import Value
+from covey.util.marks import asynchronous
+from covey.util.values import Value
 
 
 class SocketEvent(Value):

@@ -17,11 +17,11 @@ import sys
 from collections.abc import Callable, Sequence
 from math import inf
 
-from covey.system.interfaces import route_source
+from covey.system.interface_lookup import route_source
 from covey.transports.names import NODE_ID_SIZE, MeshView, NodeState
 from covey.transports.tracked_link import TrackedLink
 from covey.transports.zmtp.constants import DIALER
-from covey.unexpected import contained
+from covey.util.unexpected import contained
 
 from .connections import Connections
 from .pipe import Limits, Pipe

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Any, cast
 
 from covey.errors import SocketClosed, UsageError
-from covey.marks import asynchronous
-from covey.unexpected import run_until_one_ends
-from covey.values import Value
+from covey.util.marks import asynchronous
+from covey.util.unexpected import run_until_one_ends
+from covey.util.values import Value
 
 from .forwarding import Direction, End, Forwarder
 from .reqrep import Req

@@ -9,10 +9,10 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import SocketClosed, StateError, WouldBlock
-from covey.marks import fast_path, role
 from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.zmtp.shared_encoder import SharedEncoder
+from covey.util.marks import fast_path, role
 
 from .addressing import Broadcaster
 from .batching import PAUSE

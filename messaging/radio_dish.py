@@ -11,9 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from covey.errors import MessageTooLarge, OptionError, ProtocolError, SocketClosed, StateError, WouldBlock
-from covey.marks import fast_path, role
 from covey.options import Option
 from covey.transports.link import Message
+from covey.util.marks import fast_path, role
 
 from .addressing import Broadcaster
 from .pipe import Pipe

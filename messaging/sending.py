@@ -11,8 +11,8 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
-from covey.marks import fast_path, role
 from covey.transports.link import Message
+from covey.util.marks import fast_path, role
 
 from .pipe import LARGE, Pipe, any_large
 from .socket import Socket

@@ -8,10 +8,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import NoRoute, NotSupportedByType, SocketClosed, StateError, WouldBlock
-from covey.marks import fast_path, role
 from covey.options import Option
 from covey.security.mechanism import Security
 from covey.transports.link import Message
+from covey.util.marks import fast_path, role
 
 from .addressing import RoutedSender
 from .pair import Pair

@@ -12,15 +12,15 @@ from collections.abc import Callable, Collection
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from covey.durations import check_duration
 from covey.errors import MessageTooLarge, SocketClosed, StateError
-from covey.logs import get_logger
-from covey.marks import asynchronous, role
 from covey.security.mechanism import Security
 from covey.system.loops import check_loop_to_close, warn_from_finalizer
 from covey.transports.link import Link, Message
 from covey.transports.transport import GroupDialer
 from covey.transports.zmtp.events import PeerProperties
+from covey.util.durations import check_duration
+from covey.util.logs import get_logger
+from covey.util.marks import asynchronous, role
 
 from . import events as socket_events
 from .connections import Connections

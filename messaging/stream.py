@@ -8,9 +8,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import NoRoute, UsageError, WouldBlock
-from covey.marks import fast_path
 from covey.options import Option
 from covey.transports.link import Message
+from covey.util.marks import fast_path
 
 from .addressing import RoutedSender
 from .pipe import Pipe

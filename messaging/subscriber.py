@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from covey.marks import fast_path
 from covey.options import Option
 from covey.transports.link import Message
+from covey.util.marks import fast_path
 
 from .pipe import Pipe
 from .receiving import Receiver

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import cycle
 from typing import Any, ClassVar, Generic, TypeVar
 
-from covey.internals import ResumingFuture
+from covey.util.internals import ResumingFuture
 
 T = TypeVar("T")
 

@@ -9,12 +9,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
-from covey import timers
-from covey.draining import DEFAULT_DRAIN
 from covey.mesh.values.codec import EncodingName
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
-from covey.values import Value
+from covey.util import timers
+from covey.util.draining import DEFAULT_DRAIN
+from covey.util.values import Value
 
 from .buffers import BufferBudget, Buffered
 from .cluster.brokers import OtherBrokers

@@ -13,8 +13,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from covey.logs import get_logger
-from covey.unexpected import contained, note
+from covey.util.logs import get_logger
+from covey.util.unexpected import contained, note
 
 from .broker import Broker
 from .protocol.aliases import TopicAliases

@@ -23,13 +23,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from covey.discovery.interfaces import routable_addresses
 from covey.errors import KeyFileError
-from covey.logs import get_logger
 from covey.security.key_file import write_key_file
 from covey.system.entries import make_folders
 from covey.system.files import locked
+from covey.system.interface_lookup import interface_addresses
 from covey.system.interface_watch import InterfaceWatch
-from covey.system.interfaces import interface_addresses
-from covey.unexpected import contained
+from covey.util.logs import get_logger
+from covey.util.unexpected import contained
 
 CERTIFICATE_FILE = "mqtt-certificate.pem"
 _log = get_logger(__name__)

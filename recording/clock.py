@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from covey.system.clock import boot_counter
+from covey.system.suspend_clock import boot_counter
 
 _elapsed = boot_counter()
 _OFFSET = time.time_ns() - _elapsed()

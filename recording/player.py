@@ -7,13 +7,13 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
-from covey import timers
 from covey.errors import InvalidValue, MessageTooLarge
-from covey.escaping import printable
-from covey.logs import get_logger
 from covey.mesh.topics.message import visible_attributes
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import Encoding, EncodingName
+from covey.util import timers
+from covey.util.escaping import printable
+from covey.util.logs import get_logger
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node

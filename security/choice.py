@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, NoReturn, cast
 
 from covey.errors import HandshakeFailed
-from covey.marks import built_in
+from covey.util.marks import built_in
 
 from .mechanism import Authenticator, Mechanism, MechanismState, Security
 

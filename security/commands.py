@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from struct import Struct
 
-from covey import escaping
 from covey.errors import OptionError, ProtocolError
+from covey.util import escaping
 
 HELLO = b"HELLO"
 """Client to server: the first command of PLAIN (RFC 24) and CURVE (RFC 26)."""

@@ -27,7 +27,7 @@ from typing import ClassVar, Protocol
 
 from msgspec import field
 
-from covey.values import Value
+from covey.util.values import Value
 
 BufferFactory = Callable[[int], memoryview]
 """Provides a scratch buffer of at least the given size for sealing one flush or opening one read. Its contents are

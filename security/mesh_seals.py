@@ -21,8 +21,8 @@ from typing import Final, Self
 from uuid import UUID
 
 from covey.errors import OptionError, ProtocolError
-from covey.fields import uuid_of
-from covey.values import Value
+from covey.util.fields import uuid_of
+from covey.util.values import Value
 
 from .secret import KeysInUse, Secret
 from .sodium import KEY_SIZE, NONCE_SIZE, AeadKey

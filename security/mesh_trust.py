@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from covey.marks import built_in
+from covey.util.marks import built_in
 
 from .curve.keys import CurveKeys
 from .mechanism import AuthenticationReply, AuthenticationRequest, MechanismState

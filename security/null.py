@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar
 
-from covey.marks import built_in
+from covey.util.marks import built_in
 
 from .commands import READY, decode_metadata, encode_metadata, make_command
 from .handshake import CommandHandshake

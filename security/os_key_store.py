@@ -6,7 +6,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from covey.errors import KeyFileError, OptionError
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 IN_KEY_STORE = "operating system"
 """Placeholder in a key file for a secret that is in the key store."""

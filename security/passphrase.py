@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from covey.errors import KeyFileError, OptionError, ResourceError
-from covey.values import Value
+from covey.util.values import Value
 
 from .tracebacks import scrub_traceback
 

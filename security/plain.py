@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import ClassVar, NoReturn
 
 from covey.errors import HandshakeFailed, OptionError
-from covey.marks import built_in
+from covey.util.marks import built_in
 
 from .commands import HELLO, INITIATE, READY, WELCOME, decode_metadata, encode_metadata, make_command
 from .handshake import CommandHandshake

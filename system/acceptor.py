@@ -12,8 +12,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
-from covey.forked import close_in_children
-from covey.unexpected import note
+from covey.util.forked import close_in_children
+from covey.util.unexpected import note
 
 from .descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
 from .readers import socket_watcher

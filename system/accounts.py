@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Final
 
-from covey.values import Value
+from covey.util.values import Value
 
 _NO_LOGIN: Final = 2**32 - 1
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import ifaddr
 
-from .interface import Flag, Hardware, Interface
+from .interface_record import Flag, Hardware, Interface
 
 _SIOCGIFAFLAG_IN6 = 0xC1206949
 """Asks for the flags of an IPv6 address (netinet6/in6_var.h)."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 _log = get_logger(__name__)
 CHECK_INTERVAL = 1.0

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol, TypeVar
 
-from covey.internals import socket_pair, uses_select
-from covey.logs import get_logger
+from covey.util.internals import socket_pair, uses_select
+from covey.util.logs import get_logger
 
 from .limits import FILE_LIMIT_REMEDY, file_limit, raise_file_limit
 

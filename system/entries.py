@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .accounts import invoking_uid, is_in_group, own_uid, user_name
 

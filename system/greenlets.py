@@ -1,7 +1,7 @@
 """Cooperates with gevent, if it has patched the standard library.
 
 gevent's queues and sockets belong to one thread. So the application's code runs in greenlets of the main thread, and
-covey's own background work in native threads (`native.py`).
+covey's own background work in native threads (`util/native.py`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from traceback import walk_tb
 from types import FrameType, TracebackType
 from typing import Any, Self
 
-from covey.native import is_patched, native, start_thread
+from covey.util.native import is_patched, native, start_thread
 
 _get_ident = native("_thread", "get_ident")
 _main_thread: int = _get_ident()

@@ -20,11 +20,11 @@ from typing import Protocol
 
 from msgspec.structs import astuple
 
-from covey.forked import close_in_children
-from covey.logs import get_logger
-from covey.native import native
+from covey.util.forked import close_in_children
+from covey.util.logs import get_logger
+from covey.util.native import native
 
-from .interface import Interface
+from .interface_record import Interface
 from .netlink import subscribe
 from .readers import socket_watcher
 

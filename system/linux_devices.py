@@ -8,9 +8,9 @@ import struct
 from collections.abc import Collection, Mapping
 
 from covey.errors import ProtocolError
-from covey.values import Value
+from covey.util.values import Value
 
-from .interface import Hardware, Interface
+from .interface_record import Hardware, Interface
 from .netlink import RTM_DELADDR, RTM_DELLINK, RTM_NEWADDR, RTM_NEWLINK, attributes, integer
 
 _LINK_HEAD = struct.Struct("=BxHiH6x")

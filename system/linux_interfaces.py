@@ -13,7 +13,7 @@ from struct import Struct, calcsize
 
 from covey.errors import ProtocolError
 
-from .interface import Hardware, Interface
+from .interface_record import Hardware, Interface
 from .linux_devices import Address, Device, decode, describe, is_radio
 from .linux_routes import is_default, with_default_route
 from .netlink import (

@@ -8,7 +8,7 @@ from struct import Struct
 from typing import Final
 
 from covey.errors import ProtocolError
-from covey.values import Value
+from covey.util.values import Value
 
 from . import netlink
 

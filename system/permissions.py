@@ -7,7 +7,7 @@ import stat
 import sys
 
 from covey.errors import KeyFileError
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from .accounts import invoking_uid, user_name
 from .shell import shell_command

@@ -6,7 +6,7 @@ import os
 import socket
 from contextlib import suppress
 
-from .interfaces import zone_number
+from .interface_lookup import zone_number
 from .readers import wait_ready
 from .sockets import CONNECTS_UNNOTICED, connect_unnoticed, kernel_round_trip, open_socket
 

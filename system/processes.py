@@ -12,8 +12,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from covey import timers
-from covey.internals import subprocess_transport
+from covey.util import timers
+from covey.util.internals import subprocess_transport
 
 _KILL: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # On Windows, SIGTERM kills immediately.
 _NEW_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final
 
-from covey.forked import close_in_children
-from covey.unexpected import note
+from covey.util.forked import close_in_children
+from covey.util.unexpected import note
 
 from .acceptor import Acceptor
 from .descriptors import closing_on_error

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from covey.internals import get_signal_handler, set_signal_handler
+from covey.util.internals import get_signal_handler, set_signal_handler
 
 _SIG_GET: Final = 2
 """Makes Windows' `signal` return the C function without changing it."""

@@ -27,7 +27,7 @@ from ctypes import (
 from socket import AF_INET, AF_INET6, inet_ntop
 from typing import Any
 
-from .interface import Flag, Hardware, Interface
+from .interface_record import Flag, Hardware, Interface
 
 _SKIP = 0x2 | 0x4 | 0x8
 """Flags that omit anycast addresses, multicast addresses and name servers."""

@@ -20,9 +20,9 @@ from weakref import WeakSet
 
 import pytest
 
-from covey.system import interface_snapshot, interfaces
-from covey.system.interface import Flag
-from covey.system.interfaces import list_interfaces
+from covey.system import interface_lookup, interface_snapshot
+from covey.system.interface_lookup import list_interfaces
+from covey.system.interface_record import Flag
 
 NO_SUBPROCESSES = "starts a process, which is only safe in a network namespace"
 
@@ -73,7 +73,7 @@ class NetworkGuard:
     def replace_namespace(self) -> None:
         """Do what a namespace would: show covey only the loopback interface. Also forbid child processes."""
         list_all = interface_snapshot.current_rows
-        interfaces.current_rows = lambda: tuple(row for row in list_all() if row.has(Flag.LOOPBACK))
+        interface_lookup.current_rows = lambda: tuple(row for row in list_all() if row.has(Flag.LOOPBACK))
         sys.addaudithook(self._audit)
 
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:

@@ -8,8 +8,8 @@ import os
 import click
 
 from covey.errors import InterfaceError, KeyFileError, ResourceError
-from covey.escaping import printable as printable
 from covey.system.limits import FILE_LIMIT_REMEDY
+from covey.util.escaping import printable as printable
 
 REMEDIES = {
     errno.EADDRINUSE: "another program uses it; stop that program or choose another one",

@@ -15,8 +15,8 @@ from covey.mesh.port_range import PortRange
 from covey.system.descriptors import closing_on_error
 from covey.system.servers import LocalAddresses, Server, StreamHandler, open_server, resolve_local, streams
 from covey.system.sockets import bind_listener, open_socket
-from covey.unexpected import keep_running, stop_task
-from covey.values import Value
+from covey.util.unexpected import keep_running, stop_task
+from covey.util.values import Value
 
 
 def where_to_serve(place: str) -> TcpAddress:

@@ -12,13 +12,13 @@ import click
 from click.core import ParameterSource
 from msgspec.structs import replace
 
-from covey import timeouts
 from covey.errors import OptionError
 from covey.mesh.config import DEFAULT_MESH
 from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
 from covey.mesh.port_range import DEFAULT_PORTS
 from covey.mesh.trust.choice import MODES
 from covey.system.shell import shell_command
+from covey.util import timeouts
 
 from .durations import TimeRange
 from .passphrases import Passphrases, passphrase_options

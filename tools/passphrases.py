@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from covey.tools.output import write_notice
-from covey.values import Value
+from covey.util.values import Value
 
 Command = Callable[..., Any]
 _MAX_LENGTH = 4096

@@ -8,9 +8,9 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from covey import timers
-from covey.logs import get_logger
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
+from covey.util import timers
+from covey.util.logs import get_logger
 
 from .link import LinkSettings
 

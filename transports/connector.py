@@ -7,7 +7,7 @@ import os
 import socket
 from collections.abc import Callable
 
-from covey.unexpected import note
+from covey.util.unexpected import note
 
 from .stream import Spawner
 from .transport import StreamOptions, StreamTransport

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 
 from covey.endpoint import split_endpoint
 from covey.errors import CoveyError, EndpointError, HandshakeFailed, ResourceError
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from .link import LinkOwner, LinkSettings, Message, message_size
 from .transport import StreamOptions

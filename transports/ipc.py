@@ -13,7 +13,6 @@ import socket
 import time
 from collections.abc import Callable
 
-from covey import timers
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, ResourceError
 from covey.system.descriptors import closing_on_error
@@ -25,6 +24,7 @@ from covey.system.unix_sockets import (
     open_unix_socket,
     peer_process,
 )
+from covey.util import timers
 
 from .adoption import adopt
 from .transport import ListeningSocket, StreamOptions

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from covey.security.mechanism import Security
-from covey.values import Value
+from covey.util.values import Value
 
 from .zmtp.connection import ConnectionConfig
 from .zmtp.events import PeerProperties

@@ -13,8 +13,8 @@ import socket
 from collections import deque
 from functools import partial
 
-from covey.native import native, start_thread
-from covey.system.interfaces import zone_number
+from covey.system.interface_lookup import zone_number
+from covey.util.native import native, start_thread
 
 MAX_THREADS = 64
 """Maximum number of concurrent lookups. Further names are queued, except `localhost`."""

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Final, Protocol
 
 from covey.security.mechanism import Security
-from covey.values import Value
+from covey.util.values import Value
 
 from .transport import ListeningSocket
 

@@ -7,8 +7,8 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from covey import timers
 from covey.system.readers import wait_ready
+from covey.util import timers
 
 from .authentication import Spawner
 

@@ -14,9 +14,9 @@ from contextlib import nullcontext
 from typing import Final, cast
 
 from covey.errors import ResourceError
-from covey.forked import close_in_children
-from covey.native import native
 from covey.system.descriptors import closing_on_error, create_socket_pair
+from covey.util.forked import close_in_children
+from covey.util.native import native
 
 from .ipc import IpcTransport
 from .transport import ListeningSocket, StreamOptions

@@ -13,8 +13,8 @@ from itertools import islice
 from math import inf
 from uuid import UUID
 
-from covey.bounded import MAX_NODES, BoundedTable
-from covey.values import Value
+from covey.util.bounded import MAX_NODES, BoundedTable
+from covey.util.values import Value
 
 from ..sighting import Place
 from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, WANTS_SUBSCRIBERS, Census, Notice

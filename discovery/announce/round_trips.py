@@ -6,7 +6,7 @@ from collections.abc import Container
 from math import inf
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.util.bounded import BoundedTable
 
 from ..sighting import Place
 from .wire import WANTS_REPLY, Notice

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from covey.lazy_names import lazy_names
+from covey.util.lazy_names import lazy_names
 
 if TYPE_CHECKING:
     from .codec import Beacon as Beacon, BeaconCodec as BeaconCodec, OpenBeacons as OpenBeacons

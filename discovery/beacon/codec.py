@@ -15,7 +15,7 @@ import struct
 from typing import Protocol
 from uuid import UUID
 
-from covey.values import Value
+from covey.util.values import Value
 
 from ..medium import Announcement
 from ..record import Discard

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.util.bounded import BoundedTable
 
 
 class ReplayGuard(BoundedTable[UUID, int]):

@@ -15,8 +15,6 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import force_setattr
 
-from covey import timeouts, timers
-from covey.durations import check_duration
 from covey.errors import (
     AuthenticationFailed,
     EndpointError,
@@ -27,7 +25,9 @@ from covey.errors import (
 )
 from covey.system.sockets import keep_alive
 from covey.transports.lookup import lookup, zoned_host
-from covey.values import Value
+from covey.util import timeouts, timers
+from covey.util.durations import check_duration
+from covey.util.values import Value
 
 from .wire import AUTHENTICATE, DEFAULT_TTL, MAX_RESPONSE_SIZE, decode_object
 

@@ -10,12 +10,12 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Self
 
-from covey import timeouts, timers
 from covey.errors import CoveyError, PeerRefused
-from covey.internals import staggered_race
-from covey.logs import get_logger
 from covey.system.interface_watch import InterfaceWatch
-from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
+from covey.util import timeouts, timers
+from covey.util.internals import staggered_race
+from covey.util.logs import get_logger
+from covey.util.unexpected import contained, keep_running, run_until_one_ends, stop_task
 
 from ..medium import Announcement, SightingSink
 from ..reach import address_towards, check_host, own_address

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from covey.errors import ProtocolError
-from covey.values import Value
+from covey.util.values import Value
 
 AUTHENTICATE = "/v3/auth/authenticate"
 GRANT = "/v3/lease/grant"

@@ -7,8 +7,8 @@ from collections.abc import Callable, Container
 from typing import NamedTuple
 from uuid import UUID
 
-from covey.bounded import MAX_NODES, BoundedTable, NodeTable
-from covey.unexpected import contained
+from covey.util.bounded import MAX_NODES, BoundedTable, NodeTable
+from covey.util.unexpected import contained
 
 from ..medium import SightingSink
 from ..record import Record

@@ -9,7 +9,7 @@ from math import ceil, inf
 
 from msgspec import Struct
 
-from covey.bounded import BoundedTable
+from covey.util.bounded import BoundedTable
 
 from .wire import Publish, encode
 

@@ -15,9 +15,9 @@ from uuid import UUID
 
 from covey.endpoint import TcpAddress
 from covey.errors import ProtocolError
-from covey.fields import Fields
 from covey.security.z85 import decode_z85, encode_z85, is_canonical_key
-from covey.values import Value
+from covey.util.fields import Fields
+from covey.util.values import Value
 
 from ..beacon.codec import Beacon, BeaconCodec
 from ..medium import Announcement

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from msgspec import field
 
 from covey.errors import OptionError
-from covey.values import Value
+from covey.util.values import Value
 
 MAX_INSTANCE_LENGTH = 63
 """Maximum length of an instance name in bytes (RFC 6763, section 4.1.1)."""

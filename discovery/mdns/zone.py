@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError, ResourceError
-from covey.forked import import_between_forks
-from covey.logs import get_logger
-from covey.marks import asynchronous
-from covey.system.interface import Flag, Interface
+from covey.system.interface_lookup import list_interfaces
+from covey.system.interface_record import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
-from covey.system.interfaces import list_interfaces
 from covey.system.loops import check_loop_to_close, running_loop
 from covey.system.threads import run_with_subprocess
-from covey.unexpected import contained, stop_task
+from covey.util.forked import import_between_forks
+from covey.util.logs import get_logger
+from covey.util.marks import asynchronous
+from covey.util.unexpected import contained, stop_task
 
 from ..interfaces import as_pins, check_pins, current_interfaces, usable_interfaces
 from .constants import CLASS_IN, TYPE_SRV

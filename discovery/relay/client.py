@@ -11,11 +11,11 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from covey import timeouts, timers
 from covey.errors import ProtocolError
-from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.transports.lookup import SocketAddress, lookup
+from covey.util import timeouts, timers
+from covey.util.logs import get_logger
 
 from ..announce.retry_schedule import RetrySchedule
 from . import wire

@@ -11,8 +11,8 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from covey.bounded import MAX_NODES, BoundedTable
-from covey.rate_limits import TokenBucket
+from covey.util.bounded import MAX_NODES, BoundedTable
+from covey.util.rate_limits import TokenBucket
 
 from .framing import member_digest
 from .wire import NOBODY, Forward, encode

@@ -16,10 +16,10 @@ from uuid import UUID
 
 from msgspec import field
 
-from covey import timeouts, timers
-from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
-from covey.values import Value
+from covey.util import timeouts, timers
+from covey.util.bounded import BoundedTable
+from covey.util.values import Value
 
 from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
@@ -61,7 +61,7 @@ class RelayMember(Value):
     """Exchanges announcements with other members through the hubs; by default this node opts out."""
     sequence: Callable[[], int] = field(default_factory=SequenceNumbers)
     round_trip: Callable[[UUID], float] = lambda _member: 0.0
-    """Returns the seconds of a round trip to a member, for `covey.timeouts`."""
+    """Returns the seconds of a round trip to a member, for `covey.util.timeouts`."""
     keeps_to_hub: Callable[[UUID], bool] = lambda _member: False
     """Returns whether a member's calls are answered through the hub, even if a dial-back might work."""
 

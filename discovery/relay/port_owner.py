@@ -11,12 +11,12 @@ import socket
 from contextlib import suppress
 from uuid import UUID
 
-from covey import timers
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.system.descriptors import closing_on_error
 from covey.system.sockets import reset_on_close
 from covey.transports.lookup import lookup
+from covey.util import timers
 
 from .framing import MAGIC, member_digest
 from .sockets import connect

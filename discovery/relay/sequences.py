@@ -7,7 +7,7 @@ from bisect import insort
 from collections.abc import Container
 from uuid import UUID
 
-from covey.bounded import NodeTable
+from covey.util.bounded import NodeTable
 
 _WINDOW = 10_000_000
 """Microseconds by which a message may be older than the newest one of its sender."""

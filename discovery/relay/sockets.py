@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from covey import timers
 from covey.errors import CoveyError
-from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.system.sockets import open_socket, use_interface
 from covey.transports.lookup import SocketAddress
+from covey.util import timers
+from covey.util.logs import get_logger
 
 from .framing import HEAD_SIZE, NONCE_SIZE, UNKNOWN_NONCE, CallAnswer, content_size
 

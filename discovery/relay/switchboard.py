@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Generic, TypeVar
 from uuid import UUID
 
-from covey.bounded import MAX_SENDERS, BoundedTable
+from covey.util.bounded import MAX_SENDERS, BoundedTable
 
 from .sequences import ReplayWindow
 from .wire import Request

@@ -13,8 +13,8 @@ from typing import Final, Protocol
 from uuid import UUID
 
 from covey.errors import ProtocolError
-from covey.fields import Fields, uuid_of
-from covey.values import Value
+from covey.util.fields import Fields, uuid_of
+from covey.util.values import Value
 
 from .framing import (
     DIGEST_SIZE,

@@ -21,10 +21,10 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.bounded import BoundedTable
 from covey.errors import EndpointError
 from covey.transports.tipc.address import ServiceAddress, ServiceRange, SocketAddress, format_node, parse
-from covey.values import Value
+from covey.util.bounded import BoundedTable
+from covey.util.values import Value
 
 from ..beacon.codec import Beacon, BeaconCodec
 from ..medium import Announcement

@@ -9,7 +9,6 @@ from math import inf
 from typing import Self
 
 from covey.errors import ResourceError
-from covey.logs import get_logger
 from covey.transports.tipc.address import SocketAddress, format_node, from_tuple
 from covey.transports.tipc.sockets import open_socket, own_node
 from covey.transports.tipc.topology import (
@@ -22,7 +21,8 @@ from covey.transports.tipc.topology import (
     TopologyClient,
     TopologyEvent,
 )
-from covey.unexpected import contained
+from covey.util.logs import get_logger
+from covey.util.unexpected import contained
 
 from ..beacon.codec import BeaconCodec, OpenBeacons
 from ..medium import Announcement, SightingSink

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from covey.errors import CoveyError, OptionError
-from covey.logs import get_logger
-from covey.unexpected import keep_running, run_until_one_ends
-from covey.values import Value
+from covey.util.logs import get_logger
+from covey.util.unexpected import keep_running, run_until_one_ends
+from covey.util.values import Value
 
 from ..names import MAX_LABEL, dns_label
 

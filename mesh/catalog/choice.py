@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from ipaddress import ip_address, ip_interface
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .machine import Networks
 from .wire import Details, is_loopback

@@ -8,7 +8,7 @@ from functools import lru_cache, partial
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.security.trust.permissions import Action, Permissions
-from covey.system.interfaces import is_local_address
+from covey.system.interface_lookup import is_local_address
 from covey.system.sockets import CONNECTS_UNNOTICED
 
 from ..headers import HEADER_HOST, SEALED_GROUP_PREFIX

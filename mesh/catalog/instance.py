@@ -7,7 +7,7 @@ from typing import Literal, TypeAlias
 from uuid import UUID
 
 from covey.errors import OptionError
-from covey.values import Value
+from covey.util.values import Value
 
 from ..config import as_tags
 from ..headers import MAX_STRING

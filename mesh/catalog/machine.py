@@ -14,12 +14,12 @@ from covey.discovery.reach import own_address
 from covey.discovery.topology import Role
 from covey.security.trust.node_ids import machine_mark
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
-from covey.system.interface import Flag
+from covey.system.interface_record import Flag
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.ip_state import forwards_packets
-from covey.timers import wait_event
-from covey.unexpected import contained, keep_running
-from covey.values import Value
+from covey.util.timers import wait_event
+from covey.util.unexpected import contained, keep_running
+from covey.util.values import Value
 
 from ..config import NodeConfig
 from ..headers import HEADER_HOST

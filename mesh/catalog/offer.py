@@ -9,16 +9,16 @@ from typing import Any, Self
 
 from msgspec.structs import asdict, replace
 
-from covey.durations import check_duration
 from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
-from covey.logs import get_logger
-from covey.marks import asynchronous
-from covey.rate_limits import TokenBucket
 from covey.security.trust.permissions import Action, Permissions
 from covey.system.loops import check_loop, check_loop_to_close, running_loop, warn_from_finalizer
-from covey.timers import wait_event
-from covey.unexpected import keep_running, stop_task
-from covey.values import Value
+from covey.util.durations import check_duration
+from covey.util.logs import get_logger
+from covey.util.marks import asynchronous
+from covey.util.rate_limits import TokenBucket
+from covey.util.timers import wait_event
+from covey.util.unexpected import keep_running, stop_task
+from covey.util.values import Value
 
 from ..services.dispatcher import ServiceDispatcher
 from ..services.server import Call, Serving

@@ -11,14 +11,14 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.discovery.relay.port_owner import has_other_owner
 from covey.endpoint import TcpAddress
-from covey.rate_limits import TokenBucket
 from covey.system.descriptors import OUT_OF_RESOURCES
 from covey.system.port_check import check_port
 from covey.system.sockets import CONNECTS_UNNOTICED
-from covey.unexpected import contained
+from covey.util.bounded import BoundedTable
+from covey.util.rate_limits import TokenBucket
+from covey.util.unexpected import contained
 
 _TIMEOUT = 1.2
 """Seconds per connection, which allows for one retransmission."""

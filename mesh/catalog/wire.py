@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from covey.errors import OptionError
-from covey.values import Value
+from covey.util.values import Value
 
 from ..headers import MAX_DETAILS, MAX_STRING
 

@@ -15,11 +15,11 @@ from struct import Struct, iter_unpack
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
-from covey import timeouts
 from covey.discovery.announce.census import fingerprint
 from covey.discovery.announce.wire import KIND_PROVIDER_ANSWER, KIND_PROVIDER_QUERY, Notice
 from covey.errors import ProtocolError
-from covey.timers import wait_event
+from covey.util import timeouts
+from covey.util.timers import wait_event
 
 from ..headers import HEADER_HOST
 from ..peer import Peer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from covey.system.interfaces import route_source
+from covey.system.interface_lookup import route_source
 
 
 class OwnAddresses:

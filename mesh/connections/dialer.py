@@ -18,7 +18,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey import timeouts, timers
 from covey.discovery.announce.wire import DialBack
 from covey.discovery.link_local import interface_to_bind
 from covey.discovery.relay.framing import Target
@@ -31,6 +30,7 @@ from covey.system.sockets import kernel_round_trip
 from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport, with_slack
 from covey.transports.transport import StreamOptions, StreamTransport
+from covey.util import timeouts, timers
 
 from ..peers.actions import Evidence
 from ..peers.path import Relay

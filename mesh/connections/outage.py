@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.system.interfaces import is_local_address
+from covey.system.interface_lookup import is_local_address
 from covey.transports.authentication import without_port
 
 from ..events import AnyEvent, Entered, Evasive, Exited, Recovered, Shout, Whisper

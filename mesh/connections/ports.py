@@ -12,13 +12,13 @@ from typing import Any
 from covey.discovery.interfaces import check_pins
 from covey.discovery.listening import LOOPBACK, AddressFollower, Stop, node_addresses
 from covey.errors import ResourceError
-from covey.forked import close_in_children
-from covey.logs import get_logger
 from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
-from covey.system.interfaces import interface_addresses, zone_number
+from covey.system.interface_lookup import interface_addresses, zone_number
 from covey.system.readers import socket_watcher
 from covey.system.sockets import bind_listener, bind_port, open_socket, use_interface
+from covey.util.forked import close_in_children
+from covey.util.logs import get_logger
 
 from ..port_range import ANY_PORT, PortRange, read_ports
 

@@ -31,9 +31,9 @@ from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.system.readers import socket_watcher, wait_ready
 from covey.system.sockets import keep_alive, open_socket, set_user_timeout
-from covey.timers import wait_event
 from covey.transports.lookup import lookup
-from covey.unexpected import contained
+from covey.util.timers import wait_event
+from covey.util.unexpected import contained
 
 from ..peers.actions import Evidence
 

@@ -12,11 +12,11 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey import timeouts
-from covey.bounded import BoundedTable
 from covey.discovery.relay.port_owner import loses_full_packets
 from covey.endpoint import parse_tcp
-from covey.logs import get_logger
+from covey.util import timeouts
+from covey.util.bounded import BoundedTable
+from covey.util.logs import get_logger
 
 if TYPE_CHECKING:
     from ..peers.membership import Membership

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
-from covey.system.interface import Flag, Hardware, Interface
-from covey.system.interfaces import interface_addresses, is_wireless
+from covey.system.interface_lookup import interface_addresses, is_wireless
+from covey.system.interface_record import Flag, Hardware, Interface
 
 from ..headers import HEADER_SILENCE, HEADER_WIFI, silence_text
 from ..peer import Timings

@@ -13,11 +13,11 @@ from math import inf
 from typing import Protocol, get_args
 from uuid import UUID
 
-from covey import timeouts
-from covey.bounded import BoundedTable
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.sighting import Sighting
-from covey.logs import get_logger
+from covey.util import timeouts
+from covey.util.bounded import BoundedTable
+from covey.util.logs import get_logger
 
 from ..peer import ExitReason, ExpulsionReason, Timings
 from .actions import Action, Evidence, Probe, SendPing

@@ -10,11 +10,11 @@ from __future__ import annotations
 from math import inf
 from uuid import UUID
 
-from covey import timeouts
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.sighting import announces
-from covey.timeouts import SLOW_RTT
-from covey.values import Value
+from covey.util import timeouts
+from covey.util.timeouts import SLOW_RTT
+from covey.util.values import Value
 
 from ..headers import HEADER_HUB
 from .host import MembershipHost

@@ -15,12 +15,12 @@ from math import inf
 from typing import NamedTuple, Protocol
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, DatagramListener
 from covey.discovery.sighting import Place
-from covey.logs import get_logger
+from covey.util.bounded import BoundedTable
+from covey.util.logs import get_logger
 
 from ..peer import ExitReason
 from .host import MembershipHost

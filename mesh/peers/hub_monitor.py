@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from uuid import UUID
 
-from covey.bounded import NodeTable
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, SwitchListener
 from covey.discovery.sighting import Place, announces
+from covey.util.bounded import NodeTable
 
 from .host import MembershipHost
 from .table import PeerTable

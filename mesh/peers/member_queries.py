@@ -16,9 +16,9 @@ from covey.discovery.announce.wire import KIND_MEMBER_HINT, KIND_MEMBER_QUERY, N
 from covey.discovery.medium import SightingSink
 from covey.discovery.reach import is_reachable
 from covey.discovery.sighting import Sighting, udp_place
-from covey.fields import Fields
-from covey.logs import get_logger
-from covey.rate_limits import TokenBucket
+from covey.util.fields import Fields
+from covey.util.logs import get_logger
+from covey.util.rate_limits import TokenBucket
 
 from .record import PeerRecord
 from .suspicion import Stage

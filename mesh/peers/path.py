@@ -13,8 +13,8 @@ from types import MappingProxyType
 from uuid import UUID
 
 from covey.discovery.sighting import Place, Sighting
-from covey.logs import get_logger
-from covey.values import Value
+from covey.util.logs import get_logger
+from covey.util.values import Value
 
 from .meeting import Meeting, MeetingStep, after
 from .path_timing import PathTiming

@@ -19,14 +19,14 @@ from math import inf
 from typing import NamedTuple
 from uuid import UUID
 
-from covey import timeouts
-from covey.bounded import BoundedTable
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import PathFlag
 from covey.discovery.link_kinds import LinkKind
 from covey.discovery.sighting import Place, udp_place
-from covey.logs import get_logger
-from covey.unexpected import contained
+from covey.util import timeouts
+from covey.util.bounded import BoundedTable
+from covey.util.logs import get_logger
+from covey.util.unexpected import contained
 
 from ..headers import HEADER_WIFI
 from .host import MembershipHost

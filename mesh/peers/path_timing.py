@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from math import inf
 
-from covey.timeouts import SLOW_RTT
+from covey.util.timeouts import SLOW_RTT
 
 DISTANT_RTT = 0.1
 """Seconds of a round trip above which it noticeably delays the verdict on a peer. That is a sixth of a probe's timeout.

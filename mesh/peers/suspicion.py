@@ -15,7 +15,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from covey.discovery.announce.wire import Suspicion
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 _log = get_logger(__name__)
 

@@ -1,3 +1,3 @@
 """Services: functions of a node that other nodes can call (`docs/internals/wire/services.md`)."""
 
-from covey.draining import DEFAULT_DRAIN as DEFAULT_DRAIN
+from covey.util.draining import DEFAULT_DRAIN as DEFAULT_DRAIN

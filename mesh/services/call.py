@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeAlias, TypeVar, ov
 import msgspec
 
 from covey.errors import InvalidValue
-from covey.system.clock import boot_time
-from covey.values import Value
+from covey.system.suspend_clock import boot_time
+from covey.util.values import Value
 
 from ..peer import Peer
 from ..topics.properties import Attributes

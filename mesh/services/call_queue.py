@@ -10,7 +10,7 @@ from math import inf
 from operator import attrgetter
 
 from covey.errors import CallRefused, ServiceError
-from covey.internals import ResumingFuture
+from covey.util.internals import ResumingFuture
 
 from ..peer import Peer
 from .messages import MAX_TIMEOUT, MAX_WAITING, Answer

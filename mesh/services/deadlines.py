@@ -7,7 +7,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Generic, TypeVar
 
-from covey.timers import EarliestTimer
+from covey.util.timers import EarliestTimer
 
 T = TypeVar("T")
 _SCAN_PAUSE = 1e-6

@@ -9,7 +9,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, get_args, get_origin, get_type_hints
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from ..values.deferred import DeferredType
 from ..values.models import alternatives, is_record, origin_of

@@ -9,8 +9,8 @@ from uuid import UUID
 
 import msgspec
 
-from covey.suggestions import closest
-from covey.values import Value
+from covey.util.suggestions import closest
+from covey.util.values import Value
 
 from ..headers import HEADER_HOST, MAX_STRING
 from ..names import dns_label

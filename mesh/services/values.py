@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from covey.errors import ServiceError
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from ..config import content
 from ..headers import MAX_FRAME_SIZE

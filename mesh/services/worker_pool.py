@@ -6,7 +6,7 @@ from collections.abc import Callable, ValuesView
 from math import inf
 from typing import TYPE_CHECKING
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from ..peer import Peer
 from ..trust_mode import Trust

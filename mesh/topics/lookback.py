@@ -6,8 +6,8 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from covey.bounded import BoundedTable
 from covey.system.process_start import process_started_at
+from covey.util.bounded import BoundedTable
 
 if TYPE_CHECKING:
     from .inbox import Inbox

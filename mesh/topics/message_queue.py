@@ -6,7 +6,7 @@ import time
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 
-from covey.unexpected import note
+from covey.util.unexpected import note
 
 from .losses import Losses
 from .message import Messages, overhead_of, size_of

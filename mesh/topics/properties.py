@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Self
 import msgspec
 
 from covey.errors import OptionError
-from covey.values import Value
+from covey.util.values import Value
 
 KEEP: Final = 0x40
 _HAS_PROPERTIES: Final = 0x80

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from covey.bounded import BoundedTable
-from covey.rate_limits import RateLimits, TokenBucket
+from covey.util.bounded import BoundedTable
+from covey.util.rate_limits import RateLimits, TokenBucket
 
 from ..events import Offence, Refused
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from ..peer import Liveness, Peer
 

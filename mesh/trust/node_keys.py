@@ -11,7 +11,6 @@ from hashlib import sha256
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.host import AnnouncerHost
 from covey.discovery.announce.listener import AnnouncementListener
@@ -25,6 +24,7 @@ from covey.security.trust.pinned import Pinned
 from covey.security.trust.signed_seal import MemberAnnouncements, SealingKeys, SignedSealer, short_id
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 from covey.security.z85 import encode_z85
+from covey.util.bounded import BoundedTable
 
 from ..trust_mode import MayClaim, Trust, any_claim, claimed_ids
 

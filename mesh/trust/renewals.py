@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from zlib import crc32
 
 from covey.errors import PermissionDenied
-from covey.logs import get_logger
 from covey.security.trust.permissions import Action
+from covey.util.logs import get_logger
 
 from ..peer import Peer
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from covey.errors import InvalidValue
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from .arrays import array_items
 from .codec import MSGPACK, Encoding, decode_value, encode_value

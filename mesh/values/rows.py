@@ -11,7 +11,7 @@ from functools import lru_cache, partial
 from types import NoneType
 from typing import Any, get_args
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from .schemas import Schema, definitions_in, fields_in, has_own_init, reachable_schemas, rewrite, schemas_in
 

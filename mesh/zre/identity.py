@@ -11,10 +11,10 @@ from uuid import UUID
 
 from msgspec import field
 
-from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError
-from covey.values import Value
+from covey.util.bounded import BoundedTable
+from covey.util.values import Value
 
 from ..headers import HEADER_MESH, HEADER_TOPICS, IDENTITY_PREFIX
 from ..medium import ClusterEndpoints

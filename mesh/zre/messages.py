@@ -38,8 +38,8 @@ from uuid import UUID
 from msgspec import field
 
 from covey.errors import ProtocolError
-from covey.fields import Fields
-from covey.values import Value
+from covey.util.fields import Fields
+from covey.util.values import Value
 
 from ..headers import MAX_GROUPS, MAX_HEADERS, MAX_HELLO, MAX_STRING
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from urllib.parse import unquote, urlsplit
 
 from covey.errors import OptionError
-from covey.logs import get_logger
-from covey.values import Value
+from covey.util.logs import get_logger
+from covey.util.values import Value
 
 _log = get_logger(__name__)
 

@@ -17,9 +17,9 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
-from covey import timers
-from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
+from covey.util import timers
+from covey.util.logs import get_logger
 
 from ..protocol.filters import contains_wildcard
 from ..protocol.packets import varint

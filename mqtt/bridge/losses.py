@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 _log = get_logger(__name__)
 _REPORT_INTERVAL = 10.0

@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Container, Mapping
 from typing import TYPE_CHECKING
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from ..protocol.filters import RESERVED, check_filter, split_share
 from ..protocol.messages import Batch

@@ -17,8 +17,6 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
-from covey import timers
-from covey.draining import drain
 from covey.errors import (
     CallFailed,
     CoveyError,
@@ -28,11 +26,13 @@ from covey.errors import (
     ServiceError,
     original_text,
 )
-from covey.logs import get_logger
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.values.codec import EncodingName, decode_value, encode_value
 from covey.mesh.values.json_values import exact_payload, typed_value_payload
-from covey.unexpected import contained
+from covey.util import timers
+from covey.util.draining import drain
+from covey.util.logs import get_logger
+from covey.util.unexpected import contained
 
 from ..protocol.content_types import decode_content
 from ..protocol.filters import ANSWER, CALL, ERROR, SERVE, contains_wildcard

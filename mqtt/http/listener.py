@@ -15,9 +15,9 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from covey.errors import ResourceError
-from covey.logs import get_logger
 from covey.messaging.admission import HalfOpen
 from covey.system.servers import Server, start_server
+from covey.util.logs import get_logger
 
 from ..tls_layer import HANDSHAKE_RECORD, TlsLayer
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .filters import check_topic
 from .messages import DUPLICATE, RETAIN, Batch, text_size

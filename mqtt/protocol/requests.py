@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import Meta
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .filters import check_filter, check_topic, split_share
 from .messages import Batch

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from ..protocol.packets import QUOTA, PacketRefused
 

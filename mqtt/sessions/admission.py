@@ -8,10 +8,10 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from covey.logs import get_logger
 from covey.mesh.events import Offence, Refused
 from covey.mesh.trust.audit import Audit
 from covey.messaging.admission import MAX_HALF_OPEN, Admission, HalfOpen
+from covey.util.logs import get_logger
 
 from ..protocol.packets import BAD_PASSWORD, QUOTA, PacketRefused
 from .access import Access, Guest

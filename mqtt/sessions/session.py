@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple, Protocol
 
-from covey.values import Value
+from covey.util.values import Value
 
 from ..protocol.aliases import TopicAliases
 from ..protocol.filters import RESERVED

@@ -13,12 +13,12 @@ from itertools import count
 from typing import NamedTuple
 
 from covey.errors import ResourceError
-from covey.logs import get_logger
 from covey.system.checkpoints import CHECK_INTERVAL, IdleCheckpoint
 from covey.system.descriptors import closing_on_error
 from covey.system.file_thread import FileThread
 from covey.system.files import create_if_missing, replace_file
-from covey.timers import wait_event
+from covey.util.logs import get_logger
+from covey.util.timers import wait_event
 
 from ..exchange.retention.retained import TOMBSTONE_LIFETIME, RestoredMessage, RetainedMessages
 from ..sessions.session import SessionJournal

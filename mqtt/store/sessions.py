@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from msgspec.msgpack import Decoder, encode
 
-from covey.logs import get_logger
-from covey.values import Value
+from covey.util.logs import get_logger
+from covey.util.values import Value
 
 from ..exchange.exchange import Exchange
 from ..protocol.messages import Batch

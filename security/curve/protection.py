@@ -7,7 +7,7 @@ import os
 from collections.abc import Mapping
 
 from covey.errors import KeyFileError, OptionError
-from covey.values import Value
+from covey.util.values import Value
 
 from ..key_file import write_key_file
 from ..os_key_store import IN_KEY_STORE, fetch_secret, store_secret

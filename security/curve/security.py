@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, ClassVar
 
 from covey.errors import HandshakeFailed, OptionError
-from covey.marks import built_in
+from covey.util.marks import built_in
 
 from ..handshake import PendingHandshakes
 from .certificate import decode_public_key

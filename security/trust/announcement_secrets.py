@@ -28,9 +28,9 @@ from collections.abc import Callable, Iterable
 from copy import copy
 from typing import TYPE_CHECKING, ClassVar, NoReturn
 
-from covey.bounded import BoundedTable
 from covey.errors import OptionError
-from covey.values import Value
+from covey.util.bounded import BoundedTable
+from covey.util.values import Value
 
 from ..curve.keys import CurveKeys
 from ..secret import SECRET_SIZE, Secret

@@ -24,7 +24,7 @@ from covey.system.entries import make_folders
 from covey.system.files import locked
 from covey.system.permissions import why_writable_by_others
 from covey.system.shell import shell_command
-from covey.values import Value
+from covey.util.values import Value
 
 from ..curve.keys import SECRET_SUFFIX, CurveKeys, load_public_key
 from ..key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from covey.values import Value
+from covey.util.values import Value
 
 _CONTEXT = b"covey fingerprint 1\0"
 _SIZE = 10

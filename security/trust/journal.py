@@ -20,7 +20,7 @@ from typing import Any, ClassVar
 from covey.errors import KeyFileError, ProtocolError
 from covey.security.key_file import write_key_file
 from covey.system.files import sync_file
-from covey.values import Value
+from covey.util.values import Value
 
 from .certificate import Certificate
 from .signing import SIGNATURE_SIZE, Signer, is_signed

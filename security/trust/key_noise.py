@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec.structs import replace
 
-from covey.marks import built_in
+from covey.util.marks import built_in
 
 from ..curve.keys import CurveKeys
 from ..mechanism import Authenticator

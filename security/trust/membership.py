@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import ClassVar, Self
 
 from covey.errors import OptionError, ProtocolError
-from covey.values import Value
+from covey.util.values import Value
 
 from ..curve.keys import CurveKeys
 from ..secret import SECRET_SIZE

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Final
 
 from covey.errors import OptionError
-from covey.values import Value
+from covey.util.values import Value
 
 MAX_PATTERNS = 64
 """Maximum number of patterns in one list."""

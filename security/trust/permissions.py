@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Final, Self
 
 from covey.errors import ProtocolError
-from covey.values import Value
+from covey.util.values import Value
 
 from .patterns import EVERYTHING, MAX_PATTERNS, NOTHING, Patterns
 from .signing import Reader, text8

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 from covey.errors import KeyFileError, OptionError
 from covey.system.permissions import why_writable_by_others
-from covey.values import Value
+from covey.util.values import Value
 
 from ..curve.keys import SECRET_SUFFIX, CurveKeys
 from ..curve.protection import describe

@@ -20,7 +20,7 @@ from typing import ClassVar, NoReturn, Self, TypeVar
 from msgspec.structs import replace
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
-from covey.values import Value
+from covey.util.values import Value
 
 from ..curve.keys import CurveKeys
 from ..hkdf import expand, extract

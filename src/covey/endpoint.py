@@ -21,7 +21,7 @@ import re
 from functools import lru_cache
 
 from covey.errors import EndpointError
-from covey.values import Value
+from covey.util.values import Value
 
 _MAX_ENDPOINT_LENGTH = 1024
 """Maximum length of a `tcp://` endpoint: enough for two 253-character host names with ports."""

@@ -46,7 +46,7 @@ from collections.abc import Iterable, Mapping
 from errno import EINVAL
 from typing import Any
 
-from .escaping import printable
+from .util.escaping import printable
 
 __all__ = [
     "AuthenticationFailed",

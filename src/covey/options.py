@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast, overload
 
 from covey.errors import OptionError
-from covey.suggestions import closest
+from covey.util.suggestions import closest
 
 T = TypeVar("T")
 

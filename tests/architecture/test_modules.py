@@ -138,7 +138,7 @@ def test_nothing_is_raised_where_early_pythons_put_it_in_a_group() -> None:
 
 
 def test_no_module_uses_the_timeout_of_asyncio() -> None:
-    """It fails during cleanup on Python 3.11.2; see `covey.timers.timeout`."""
+    """It fails during cleanup on Python 3.11.2; see `covey.util.timers.timeout`."""
     use = re.compile(rb"(?<!`async )with asyncio\.timeout")  # Advice to users may quote it.
     assert [name for name, path in modules().items() if use.search(path.read_bytes())] == []
 

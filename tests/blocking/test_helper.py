@@ -15,8 +15,8 @@ from covey.blocking.helper import helper
 from covey.blocking.loop import Loop
 from covey.blocking.socket import BlockingSocket, new_poller
 from covey.messaging import Pull
-from covey.native import POLLIN
 from covey.system.threads import ThreadCache
+from covey.util.native import POLLIN
 from tests.marks import not_on_windows
 from tests.waiting import blocking_until
 

@@ -14,8 +14,8 @@ from covey.discovery.interfaces import (
 )
 from covey.discovery.topology import Role
 from covey.errors import InterfaceError
-from covey.system.interface import Flag, Hardware, Interface
-from covey.system.interfaces import list_interfaces
+from covey.system.interface_lookup import list_interfaces
+from covey.system.interface_record import Flag, Hardware, Interface
 
 LAN = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
 

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from covey.discovery.ranking import rank_endpoints
-from covey.system.interface import Flag, Hardware, Interface
+from covey.system.interface_record import Flag, Hardware, Interface
 
 LAN = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
 ETH0 = Interface("eth0", 2, LAN, Hardware.ETHERNET, 4, "10.0.0.1", 24)

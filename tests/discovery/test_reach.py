@@ -4,7 +4,7 @@ import pytest
 
 from covey.discovery.reach import address_towards, own_address
 from covey.errors import EndpointError
-from covey.system.interface import Flag, Interface
+from covey.system.interface_record import Flag, Interface
 
 
 async def test_the_source_address_towards_the_loopback_is_the_loopback() -> None:

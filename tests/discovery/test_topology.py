@@ -11,7 +11,7 @@ import pytest
 
 from covey.discovery.interfaces import choose
 from covey.system import bsd_interfaces
-from covey.system.interface import Flag, Hardware
+from covey.system.interface_record import Flag, Hardware
 from covey.system.linux_devices import Address, Device, describe
 
 LINK_LOCAL = "fe80::1"

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from covey import unexpected
 from covey.mqtt.protocol.packets import encode_properties, field, packet
+from covey.util import unexpected
 from tests.waiting import until
 
 from .helpers import meet

@@ -13,9 +13,9 @@ import pytest
 
 import covey
 from covey.system import interface_snapshot
+from covey.system.interface_lookup import list_interfaces
 from covey.system.interface_snapshot import read_interfaces
 from covey.system.interface_watch import InterfaceWatch
-from covey.system.interfaces import list_interfaces
 from tests.waiting import until
 
 pytestmark = pytest.mark.lan
@@ -100,7 +100,7 @@ async def test_a_blocked_loop_delays_no_other_and_learns_of_the_change_later(lan
 FORK = """
 import asyncio, os, subprocess
 from covey.system.interface_watch import InterfaceWatch
-from covey.system.interfaces import list_interfaces
+from covey.system.interface_lookup import list_interfaces
 
 def has(address):
     return any(row.address == address for row in list_interfaces())

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from covey.system import linux_devices
-from covey.system.interface import Flag, Hardware, Interface
-from covey.system.interfaces import is_wireless
+from covey.system.interface_lookup import is_wireless
+from covey.system.interface_record import Flag, Hardware, Interface
 from covey.system.linux_devices import Device, describe, is_radio
 
 DEVICES = [
@@ -64,7 +64,7 @@ def test_a_real_bridge_is_wireless_if_one_of_its_ports_is(lan) -> None:
     host.shell("ip link add br0 type bridge\nip link set eth1 master br0")
     host.pretend_wireless("eth1")
     program = (
-        "from covey.system.interfaces import *\n"
+        "from covey.system.interface_lookup import *\n"
         "print(*sorted({f'{row.name}={is_wireless(row)}' for row in list_interfaces()}))"
     )
     answers = host.run_sync([sys.executable, "-c", program]).output.split()

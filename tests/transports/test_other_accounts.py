@@ -14,7 +14,7 @@ import pytest
 import covey
 from covey.mesh.topics.wire import nearby_name
 from covey.messaging.events import HandshakeFailure, HandshakeSucceeded
-from covey.system.interface import Interface
+from covey.system.interface_record import Interface
 from covey.system.memory import create_memory
 from covey.transports.ipc import IpcTransport
 from covey.transports.multicast.pgm_sender import probe_receivers

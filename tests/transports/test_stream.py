@@ -15,7 +15,7 @@ from covey.security.curve.security import CurveClient, CurveServer
 from covey.transports.stream import StreamLink
 from covey.transports.zmtp.connection import Connection
 from covey.transports.zmtp.frames import FrameDecoder
-from covey.unexpected import count
+from covey.util.unexpected import count
 from tests.messaging.helpers import connected, hold_until_next_iteration, soon
 
 pytestmark = pytest.mark.unexpected_errors

@@ -10,10 +10,10 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Any
 
-from covey import timers
 from covey.errors import CoveyError
 from covey.tools import children
-from covey.unexpected import run_until_one_ends
+from covey.util import timers
+from covey.util.unexpected import run_until_one_ends
 
 from .plan import Plan
 from .report import Summary, summarise

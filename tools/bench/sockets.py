@@ -15,7 +15,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
-from covey import timers
+from covey.util import timers
 
 from .spec import BLOCKING, PYZMQ, WorkerSpec
 

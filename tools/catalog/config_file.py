@@ -16,7 +16,7 @@ from covey.mesh.catalog.wire import MAX_REASON, PREFIX
 from covey.mesh.config import checked_service
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.tools.input import found_program
-from covey.values import Value
+from covey.util.values import Value
 
 Path = tuple[str | int, ...]
 """The keys and indexes that lead to a value."""

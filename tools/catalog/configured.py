@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
 from covey.errors import CoveyError, OptionError, ResourceError
-from covey.logs import get_logger
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.catalog.wire import maintenance_text
 from covey.mesh.headers import MAX_GROUPS
@@ -16,7 +15,8 @@ from covey.mesh.services import DEFAULT_DRAIN
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.services.server import Call, Serving
 from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
-from covey.unexpected import keep_running, stop_task
+from covey.util.logs import get_logger
+from covey.util.unexpected import keep_running, stop_task
 
 from .config_file import MAX_FILE_SIZE, AgentConfig, parse_config
 

@@ -14,10 +14,8 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
-from covey import timers
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
-from covey.logs import get_logger
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.wire import is_loopback
 from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
@@ -27,7 +25,9 @@ from covey.system.readers import socket_watcher
 from covey.system.servers import start_server, streams
 from covey.system.sockets import open_socket
 from covey.tools.listening import OpenPort, listening
-from covey.unexpected import contained, keep_running, stop_task
+from covey.util import timers
+from covey.util.logs import get_logger
+from covey.util.unexpected import contained, keep_running, stop_task
 
 from .dns_zone import MAX_QUERY, Zone
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from covey.bounded import BoundedTable
 from covey.mesh.catalog.machine import LocalAddress, Networks
 from covey.mesh.catalog.wire import is_loopback
-from covey.system.interfaces import route_source
+from covey.system.interface_lookup import route_source
+from covey.util.bounded import BoundedTable
 
 _MAX_REMEMBERED = 8192
 _NEAR, _ROUTED, _FORWARDED, _UNREACHABLE = range(4)

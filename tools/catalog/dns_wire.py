@@ -11,7 +11,7 @@ import dns.flags
 import dns.message
 from dns import rcode, rdataclass, rdatatype
 
-from covey.values import Value
+from covey.util.values import Value
 
 TTL = 1
 """Seconds for which resolvers may cache positive and negative answers."""

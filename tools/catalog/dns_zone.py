@@ -20,14 +20,14 @@ import dns.opcode
 import dns.reversename
 from dns import rcode, rdataclass, rdatatype
 
-from covey.bounded import BoundedTable
-from covey.logs import get_logger
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.choice import CHECKING
 from covey.mesh.catalog.instance import Instance, healthy, shared_names
 from covey.mesh.catalog.wire import host_address, is_loopback
 from covey.mesh.names import distinct_names, dns_label
-from covey.values import Value
+from covey.util.bounded import BoundedTable
+from covey.util.logs import get_logger
+from covey.util.values import Value
 
 from . import dns_wire
 from .dns_views import View, Views

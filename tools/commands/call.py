@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 import click
 from click.core import ParameterSource
 
-from covey import timeouts
 from covey.errors import CallFailed, CoveyError, InvalidValue, NoRoute, NoService, original_text
 from covey.tools.advice import printable
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
@@ -20,6 +19,7 @@ from covey.tools.nodes import failure_text, find_peer, incomplete_text, no_peers
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
+from covey.util import timeouts
 
 if TYPE_CHECKING:
     from uuid import UUID

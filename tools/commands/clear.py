@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from covey import timers
 from covey.errors import NotStored, PermissionDenied
 from covey.tools.advice import printable
 from covey.tools.nodes import failure_text, open_node, require_publish_permission
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
+from covey.util import timers
 
 from .pub import storing_timeout, wait_for_subscribers
 

@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import click
 
-from covey import timers
-from covey.logs import get_logger
 from covey.tools.advice import count_text, one_line, printable
 from covey.tools.durations import Duration
 from covey.tools.nodes import open_node
@@ -22,6 +20,8 @@ from covey.tools.output import json_line, write_line, write_notice, write_progre
 from covey.tools.patterns import pattern_options
 from covey.tools.reports import rate_text, size_text
 from covey.tools.signals import run_daemon
+from covey.util import timers
+from covey.util.logs import get_logger
 
 from .keep import Size
 

@@ -19,7 +19,6 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
 
-from covey import timers
 from covey.errors import CoveyError
 from covey.mesh.environment import forget_variables
 from covey.mesh.node import Node
@@ -28,6 +27,7 @@ from covey.tools.advice import one_line
 from covey.tools.input import lines_from
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshOptions
+from covey.util import timers
 
 
 class Received:

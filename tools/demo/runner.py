@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass
 
-from covey import timers
 from covey.errors import CoveyError
 from covey.tools import children
+from covey.util import timers
 
 from .progress import DemoSummary, NodeProgress, Progress
 

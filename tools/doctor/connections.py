@@ -12,9 +12,9 @@ import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 
-from covey import timers
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.tools.listening import listening_in_range
+from covey.util import timers
 
 TIMEOUT = 3.0
 """Timeout in seconds for connecting, and for each message."""

@@ -16,7 +16,7 @@ from covey.mesh.port_range import PortRange
 from covey.mesh.topics.multicast.wire import PORT as FEED_PORT
 from covey.mesh.topics.multicast.wire import group_of
 from covey.system.advice import NETWORK_ACCESS
-from covey.system.interface import Hardware, Interface
+from covey.system.interface_record import Hardware, Interface
 
 from .facts import MDNS_PORT, Finding, FirewallFacts, PortNeeds, Verdict, fault, note, ok
 from .link_layer import resolve_macs

@@ -27,8 +27,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from covey.system.datagrams import allow_fragments, set_receive_buffer
-from covey.system.interface import Hardware, Interface
-from covey.system.interfaces import list_interfaces
+from covey.system.interface_lookup import list_interfaces
+from covey.system.interface_record import Hardware, Interface
 from covey.system.readers import socket_watcher
 from covey.system.sockets import open_socket
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from covey import timers
 from covey.endpoint import parse_tcp
 from covey.mesh.node import Node
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshOptions
+from covey.util import timers
 
 from .beacon_listener import BeaconListener
 from .facts import Finding, HostFacts, LanFacts, fault

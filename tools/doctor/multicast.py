@@ -20,8 +20,8 @@ from typing import Any, Final
 from covey.errors import ProtocolError, ResourceError
 from covey.mesh.topics.multicast.wire import PORT, group_of
 from covey.system.datagrams import receive
-from covey.system.interface import Interface
-from covey.system.interfaces import is_wireless
+from covey.system.interface_lookup import is_wireless
+from covey.system.interface_record import Interface
 from covey.transports.multicast.endpoint import MulticastEndpoint, group_endpoint
 from covey.transports.multicast.group import GroupReceiver, GroupSender
 from covey.transports.transport import StreamOptions

@@ -13,7 +13,6 @@ from uuid import UUID, uuid4
 
 from msgspec.structs import replace
 
-from covey import timers
 from covey.discovery.beacon.routes import Mode
 from covey.discovery.nearby import NearbyNode
 from covey.discovery.relay.port_owner import loses_full_packets
@@ -22,8 +21,9 @@ from covey.endpoint import TcpAddress
 from covey.errors import CoveyError, ProtocolError
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Req
-from covey.system.interface import Flag, Hardware, Interface
-from covey.system.interfaces import is_local_address, zone_of
+from covey.system.interface_lookup import is_local_address, zone_of
+from covey.system.interface_record import Flag, Hardware, Interface
+from covey.util import timers
 
 from .beacon_listener import BeaconListener
 from .connections import connect_both_ways, try_connect, try_tcp

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from covey.values import Value
+from covey.util.values import Value
 
 _Value = str | int | tuple[str | int, ...]
 """The value of an expression for a packet; several for concatenated expressions."""

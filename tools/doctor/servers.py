@@ -7,7 +7,6 @@ import ssl
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
-from covey import timers
 from covey.discovery.etcd.gateway import EtcdStore
 from covey.discovery.gossip.hubs import ECHO, MAX_ECHO, PROCESS
 from covey.discovery.gossip.wire import ControlMessage, encode
@@ -16,6 +15,7 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import AuthenticationFailed, CoveyError, OptionError, PeerRefused, ResourceError
 from covey.messaging import Dealer
 from covey.messaging.events import HandshakeSucceeded
+from covey.util import timers
 
 from .connections import TIMEOUT, try_tcp
 from .facts import Finding, fault, ok

@@ -8,8 +8,8 @@ import unicodedata
 
 from covey.errors import OptionError
 from covey.security.trust.fingerprint import WORDS
-from covey.suggestions import closest
-from covey.values import Value
+from covey.util.suggestions import closest
+from covey.util.values import Value
 
 _NUMBERS = range(10, 100)
 _QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"

@@ -7,7 +7,6 @@ import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from covey import timers
 from covey.discovery.relay.framing import CallAnswer
 from covey.discovery.relay.sequences import SequenceNumbers
 from covey.discovery.relay.sockets import connect, read_exactly, send_request
@@ -18,6 +17,7 @@ from covey.errors import CoveyError
 from covey.system.descriptors import closing_on_error
 from covey.system.sockets import keep_alive
 from covey.transports.lookup import lookup
+from covey.util import timers
 
 if TYPE_CHECKING:
     from covey.mesh.trust_mode import Trust

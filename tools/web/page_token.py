@@ -12,9 +12,9 @@ from contextlib import suppress
 from aiohttp import web
 
 from covey.errors import KeyFileError
-from covey.logs import get_logger
 from covey.security.key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file
 from covey.system.file_names import file_name
+from covey.util.logs import get_logger
 
 _log = get_logger(__name__)
 _POLL_INTERVAL = 1.0

@@ -17,11 +17,11 @@ from prometheus_client.exposition import choose_encoder
 
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
-from covey.logs import get_logger
 from covey.mesh.node import Node
 from covey.mqtt.http.listener import UNBUFFERED, HttpListener, admit
 from covey.tools.catalog.formats import prometheus_targets
 from covey.tools.listening import listening, opening
+from covey.util.logs import get_logger
 
 from .metrics import registry_of
 from .page_connections import Handler, PageConnections

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from covey.endpoint import parse_number, split_endpoint
 from covey.errors import EndpointError
-from covey.system.interface import Flag, Interface
-from covey.system.interfaces import interface_addresses, list_interfaces
-from covey.values import Value
+from covey.system.interface_lookup import interface_addresses, list_interfaces
+from covey.system.interface_record import Flag, Interface
+from covey.util.values import Value
 
 DEFAULT_GROUP = "239.192.0.1"
 """The group used when an endpoint names none, as in OpenPGM."""

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from typing import Final
 
 from covey.system.datagrams import enable_error_queue, join_group, leave_group, path_mtu
-from covey.system.interface import Interface
+from covey.system.interface_record import Interface
 from covey.transports.transport import StreamOptions
 
 from .datagram_io import DatagramReceiver, DatagramSender

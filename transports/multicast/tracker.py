@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from covey.errors import ResourceError
-from covey.logs import get_logger
-from covey.system.interface import Flag, Interface
+from covey.system.interface_lookup import interface_addresses
+from covey.system.interface_record import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
-from covey.system.interfaces import interface_addresses
+from covey.util.logs import get_logger
 
 from .endpoint import MulticastEndpoint, matching_interfaces
 

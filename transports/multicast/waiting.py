@@ -6,12 +6,12 @@ from collections import deque
 from collections.abc import Callable
 
 from covey.errors import EndpointError, ResourceError
-from covey.logs import get_logger
 from covey.system.interface_watch import InterfaceWatch
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import Link, LinkOwner, Message
 from covey.transports.transport import GroupLink
 from covey.transports.zmtp.events import PeerProperties
+from covey.util.logs import get_logger
 
 _logger = get_logger(__name__)
 

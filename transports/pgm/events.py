@@ -6,7 +6,7 @@ import enum
 
 from msgspec import Struct
 
-from covey.values import Value
+from covey.util.values import Value
 
 from .framing import Message
 

@@ -23,7 +23,7 @@ from typing import ClassVar, Final, Self
 from msgspec.structs import astuple
 
 from covey.errors import PgmError
-from covey.values import Value
+from covey.util.values import Value
 
 from . import constants as c
 

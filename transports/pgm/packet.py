@@ -41,7 +41,7 @@ from typing import Any, ClassVar, Final
 from msgspec.structs import astuple, replace
 
 from covey.errors import PgmError
-from covey.values import Value
+from covey.util.values import Value
 
 from . import constants as c
 from .checksum import checksum_of, word_sum

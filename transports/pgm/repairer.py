@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from covey.rate_limits import TokenBucket
+from covey.util.rate_limits import TokenBucket
 
 from . import constants as c
 from .fair_queue import FairQueue

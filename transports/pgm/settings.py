@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from covey.values import Value
+from covey.util.values import Value
 
 
 class SenderIdentity(Value):

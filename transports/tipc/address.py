@@ -24,7 +24,7 @@ import re
 
 from covey.endpoint import parse_number
 from covey.errors import EndpointError
-from covey.values import Value
+from covey.util.values import Value
 
 SCHEME = "tipc://"
 RESERVED_TYPES = 64

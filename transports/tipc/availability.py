@@ -18,7 +18,7 @@ from struct import Struct
 
 from covey.errors import ProtocolError, ResourceError
 from covey.system.netlink import attributes
-from covey.values import Value
+from covey.util.values import Value
 
 from .address import format_node
 from .netlink import dump

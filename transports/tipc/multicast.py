@@ -26,7 +26,6 @@ from collections.abc import Callable
 from struct import Struct
 
 from covey.errors import EndpointError, OptionError, ProtocolError, ResourceError
-from covey.logs import get_logger
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import (
     AppearedReport,
@@ -42,7 +41,8 @@ from covey.transports.link import (
 from covey.transports.radio_datagram import decode_datagram as decode
 from covey.transports.radio_datagram import encode_datagram
 from covey.transports.transport import GroupLink, StreamOptions
-from covey.values import Value
+from covey.util.logs import get_logger
+from covey.util.values import Value
 
 from .address import (
     SCOPE_CLUSTER,

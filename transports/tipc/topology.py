@@ -30,7 +30,7 @@ from types import TracebackType
 from typing import Self
 
 from covey.errors import ProtocolError, ResourceError
-from covey.values import Value
+from covey.util.values import Value
 
 from .address import UINT32_MAX, ServiceAddress, SocketAddress
 from .sockets import connect

@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import socket
 
-from covey import timers
 from covey.errors import EndpointError, ResourceError
 from covey.transports.transport import ListeningSocket, StreamOptions
+from covey.util import timers
 
 from .address import (
     from_tuple,

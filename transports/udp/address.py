@@ -12,7 +12,7 @@ import re
 from covey.endpoint import parse_number, split_endpoint
 from covey.errors import EndpointError
 from covey.transports.multicast.endpoint import refuse_scope
-from covey.values import Value
+from covey.util.values import Value
 
 _INTERFACE_NAME = re.compile(r"[A-Za-z0-9_.@-]{1,15}\Z", re.ASCII)
 

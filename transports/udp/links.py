@@ -18,7 +18,7 @@ from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import LinkOwner, LinkReporter, MalformedReport, Message
 from covey.transports.radio_datagram import decode_datagram, encode_datagram
 from covey.transports.transport import StreamOptions
-from covey.values import Value
+from covey.util.values import Value
 
 from .address import UdpAddress
 from .sockets import open_receiver, open_sender, open_unicast_sender, socket_address

@@ -38,7 +38,7 @@ from covey.security.mechanism import (
     Sealing,
     new_buffer,
 )
-from covey.values import Value
+from covey.util.values import Value
 
 from .commands import (
     decode_missed,

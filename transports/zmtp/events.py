@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from covey.errors import HandshakeFailed
 from covey.security.mechanism import AuthenticationRequest
-from covey.values import Value
+from covey.util.values import Value
 
 
 class PeerProperties(Value):

@@ -13,7 +13,7 @@ Spec: RFC 37, section "Version Negotiation".
 from __future__ import annotations
 
 from covey.errors import HandshakeFailed
-from covey.values import Value
+from covey.util.values import Value
 
 from .constants import GREETING_SIZE, SIGNATURE_SIZE
 

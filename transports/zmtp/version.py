@@ -17,7 +17,7 @@ Spec: RFC 37 section "Backwards Interoperability", RFC 15, RFC 13.
 from __future__ import annotations
 
 from covey.errors import HandshakeFailed
-from covey.values import Value
+from covey.util.values import Value
 
 from .constants import GREETING_SIZE, SIGNATURE_SIZE, SOCKET_TYPE_NUMBERS
 from .frames import encode_frame_header

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from covey.values import Value
+from covey.util.values import Value
 
 from ..properties import KEEP
 from .batch import Batch, Reason, Retention, Row, batch_of_rows, paginate, select, summarize, time_of

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from covey.messaging.pipe import Pipe
-from covey.system.interface import Flag, Interface
+from covey.system.interface_record import Flag, Interface
 from covey.transports.authentication import without_port
 from covey.transports.multicast.endpoint import MulticastEndpoint, group_endpoint
 from covey.transports.multicast.group import GroupSender

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from covey.logs import get_logger
+from covey.util.logs import get_logger
 
 from ..host import TopicHost
 from ..log.log import Log

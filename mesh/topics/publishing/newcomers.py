@@ -7,8 +7,8 @@ from collections import OrderedDict
 from typing import Final
 from uuid import UUID
 
-from covey import timeouts
 from covey.messaging.waiting import Pending
+from covey.util import timeouts
 
 from ..host import TopicHost
 from .xpub import PublisherSocket

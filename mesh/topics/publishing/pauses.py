@@ -7,9 +7,9 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
-from covey import timers
 from covey.errors import SocketClosed
 from covey.messaging.waiting import Pending, WaitQueue
+from covey.util import timers
 
 _PAUSE_SHARE: Final = 1 / 8
 _MAX_PAUSE: Final = 0.1

@@ -19,9 +19,9 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.bounded import NodeTable
 from covey.errors import OptionError, ProtocolError
-from covey.values import Value
+from covey.util.bounded import NodeTable
+from covey.util.values import Value
 
 from ..host import TopicHost
 from ..interest import Interest, InterestAnswer, RetryTimers, Use, digest_of

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from covey.values import Value
+from covey.util.values import Value
 
 
 class Receivers(Value):

@@ -8,9 +8,9 @@ from contextlib import suppress
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
-from covey import timeouts, timers
-from covey.logs import get_logger
 from covey.system.sockets import COUNTS_UNACKNOWLEDGED
+from covey.util import timeouts, timers
+from covey.util.logs import get_logger
 
 from ..host import TopicHost
 from ..log.multiplexer import Multiplexer

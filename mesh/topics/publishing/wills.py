@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
-from covey.values import Value
+from covey.util.bounded import BoundedTable
+from covey.util.values import Value
 
 from ..log.frames import Will
 from ..log.log import Log

@@ -8,8 +8,8 @@ from math import inf
 from time import monotonic
 from typing import Any, Protocol
 
-from covey.logs import get_logger
 from covey.transports.stream import StreamLink
+from covey.util.logs import get_logger
 
 from ..inbox import Inbox
 

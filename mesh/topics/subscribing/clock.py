@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 
-from covey.system.clock import ClockSteps
-from covey.system.clocks import precise_time_ns
+from covey.system.precise_clock import precise_time_ns
+from covey.system.suspend_clock import ClockSteps
 
 from ..wire import MAX_TIME
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.util.bounded import BoundedTable
 
 from ..wire import DIRECT_BROKEN, DIRECT_ENDED
 from .state import StreamState

@@ -8,12 +8,12 @@ from collections import deque
 from collections.abc import Callable
 
 from covey.errors import ProtocolError, ResourceError
-from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
-from covey.system.interfaces import interface_addresses
+from covey.system.interface_lookup import interface_addresses
 from covey.transports.link import Message
 from covey.transports.multicast.stripes import StripedReceiver
 from covey.transports.stream import StreamLink
+from covey.util.logs import get_logger
 
 from ..host import TopicHost
 from ..log.frames import Data, Join, Key, Leave, Poll, Repair, Status, encode

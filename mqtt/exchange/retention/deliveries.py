@@ -15,11 +15,11 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.bounded import BoundedTable
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
 from covey.mesh.topics.state.current import current_of, is_deletable
 from covey.mesh.topics.state.marks import LAST_WORDS, author_of, is_last_words
+from covey.util.bounded import BoundedTable
 
 from ...protocol.messages import Batch
 from ...sessions.session import ClientRoute, Subscription

@@ -12,11 +12,11 @@ from struct import Struct
 from typing import Any, NamedTuple, Self
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.state.dates import SAME_TIME_NS
 from covey.mesh.topics.state.marks import MQTT_RETAIN, RESTORED, author_of, is_presumed, marked_origin
 from covey.mesh.topics.wire import MAX_TIME
+from covey.util.bounded import BoundedTable
 
 from ..times import Date, Origin, StatementTime, Timestamp
 

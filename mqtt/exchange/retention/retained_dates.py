@@ -12,10 +12,10 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from covey.bounded import BoundedTable
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.state.dates import COPY_LAG, SAME_TIME, future_begins
-from covey.system.clock import ClockSteps
+from covey.system.suspend_clock import ClockSteps
+from covey.util.bounded import BoundedTable
 
 from ..times import UNKNOWN_DATE, Date, StatementTime, moved
 from .predecessors import Predecessor

@@ -12,8 +12,8 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.logs import get_logger
 from covey.mesh.topics.state.dates import SAME_TIME
+from covey.util.logs import get_logger
 
 from ...protocol.messages import Batch
 from ...protocol.packets import QUOTA, PacketRefused

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.util.bounded import BoundedTable
 
 from ..times import StatementTime
 from .retained import RetainedMessage

@@ -12,7 +12,7 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from covey.mesh.topics.wire import MAX_TIME
-from covey.values import Value
+from covey.util.values import Value
 
 from ...protocol.messages import Batch, deadline
 from ...protocol.packets import NEVER

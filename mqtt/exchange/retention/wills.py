@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.util.bounded import BoundedTable
 
 from ...protocol.messages import Batch
 from ...sessions.accounting import MAX_SESSIONS

@@ -11,7 +11,7 @@ import select
 import sys
 from typing import TYPE_CHECKING
 
-from covey.lazy_names import lazy_names
+from covey.util.lazy_names import lazy_names
 
 if TYPE_CHECKING:
     from .context import Context as Context

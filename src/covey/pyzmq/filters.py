@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from zmq.constants import SocketOption
 
 from covey.system.unix_sockets import REPORTS_PEER_PROCESS, peer_process
-from covey.values import Value
+from covey.util.values import Value
 
 FILTER_OPTIONS: Final = frozenset(
     (

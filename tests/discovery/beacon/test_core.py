@@ -17,7 +17,7 @@ from covey.discovery.beacon.routes import BeaconRoute, Mode
 from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
 from covey.discovery.sighting import Place, Sighting
-from covey.system.interface import Flag, Interface
+from covey.system.interface_record import Flag, Interface
 from tests.properties import max_examples
 
 LAN = Flag.UP | Flag.BROADCAST | Flag.MULTICAST

@@ -16,7 +16,7 @@ from covey.discovery.sighting import Place, Sighting
 from covey.errors import OptionError
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
-from covey.system.interface import Flag, Interface
+from covey.system.interface_record import Flag, Interface
 from tests.properties import max_examples
 
 ETH0 = BeaconRoute(

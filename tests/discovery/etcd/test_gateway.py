@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from aiohttp import test_utils, web
 
-from covey import timeouts
 from covey.discovery.etcd import EtcdStore
 from covey.discovery.etcd.gateway import Gateway
 from covey.discovery.etcd.wire import AUTHENTICATE, KEEPALIVE, decode_ttl
 from covey.errors import UsageError
+from covey.util import timeouts
 
 pytestmark = pytest.mark.lowest_versions
 

@@ -18,7 +18,6 @@ from uuid import UUID, uuid4
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from covey import timeouts
 from covey.discovery.etcd import EtcdSource, EtcdStore, OpenRecords, SealedRecords
 from covey.discovery.etcd.gateway import Gateway
 from covey.discovery.etcd.wire import AUTHENTICATE, PUT, RANGE, VERSION, put_request
@@ -36,6 +35,7 @@ from covey.security.mesh_seals import RecordSealer
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
 from covey.tools.doctor.servers import check_etcd
+from covey.util import timeouts
 from tests.discovery.etcd_server import EtcdServer, make_certificates
 from tests.discovery.sighting_log import SightingLog
 from tests.waiting import until

@@ -11,7 +11,6 @@ from uuid import UUID
 
 import pytest
 
-from covey import timeouts
 from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.relay import client
 from covey.discovery.relay.answers import Answers
@@ -21,6 +20,7 @@ from covey.discovery.relay.hub import RelayHub, RelayMember
 from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import Unsealed
 from covey.system.readers import socket_watcher
+from covey.util import timeouts
 
 
 class Port:

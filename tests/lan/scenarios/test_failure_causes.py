@@ -6,8 +6,8 @@ import sys
 import pytest
 
 import covey
-from covey import timeouts
 from covey.mesh.services.pieces import Joiner
+from covey.util import timeouts
 from tests.waiting import until
 
 pytestmark = pytest.mark.lan

@@ -13,8 +13,8 @@ import covey
 from covey.discovery.mdns import MdnsSource
 from covey.discovery.mdns.zone import Zone
 from covey.discovery.medium import Announcement
-from covey.system.interface import Flag
-from covey.system.interfaces import list_interfaces
+from covey.system.interface_lookup import list_interfaces
+from covey.system.interface_record import Flag
 from tests.lan.avahi import avahi_browse, start_avahi
 from tests.lan.scenarios.test_mdns import ADVERTISE, covey_mdns
 from tests.waiting import until

@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 import covey
-from covey import timeouts
 from covey.errors import ProviderGone, ServiceError
 from covey.mesh.peer import Liveness
 from covey.mesh.services import jobs as jobs_module
 from covey.mesh.services import runner, worker_pool
 from covey.mesh.services.messages import Answer, encode
+from covey.util import timeouts
 from tests.mesh.conftest import remote
 from tests.waiting import until
 

@@ -1,4 +1,4 @@
-"""Calls between clients and the mesh. `tests/test_draining.py` has what a broker shares with other providers."""
+"""Calls between clients and the mesh. `tests/util/test_draining.py` has what a broker shares with other providers."""
 
 import asyncio
 

@@ -19,7 +19,7 @@ from covey.mqtt.exchange.retention.retained import RetainedMessages
 from covey.mqtt.protocol.messages import Batch
 from covey.mqtt.store import file as broker_file
 from covey.mqtt.store.file import BrokerFile
-from covey.unexpected import stop_task
+from covey.util.unexpected import stop_task
 from tests.marks import not_on_windows
 from tests.mesh.topics.storage.test_store import full_disk
 from tests.waiting import until

@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from covey import timeouts
 from covey.messaging import Router
 from covey.security.secret import Secret
+from covey.util import timeouts
 from tests.mesh.connections.test_outgoing import Link, connection_to
 from tests.simulation import simulated
 

@@ -14,9 +14,9 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 import pytest
 
 import covey
-from covey.bounded import MAX_NODES, MAX_SENDERS, BoundedTable, NodeTable
 from covey.tools.web.status import Status
 from covey.tools.web.updates import PageUpdates
+from covey.util.bounded import MAX_NODES, MAX_SENDERS, BoundedTable, NodeTable
 from tests.simulation import simulated
 from tests.simulation.meshes import SEED
 from tests.simulation.mqtt.site import Device, start_broker

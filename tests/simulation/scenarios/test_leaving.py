@@ -17,7 +17,7 @@ from covey.discovery.beacon import BeaconService
 from covey.discovery.medium import Announcement
 from covey.errors import CallFailed, NoRoute, NoService, OptionError, StateError
 from covey.mesh.events import Entered
-from covey.timers import wait_event
+from covey.util.timers import wait_event
 from tests.simulation import UDP, simulated
 from tests.simulation.explorer.invariants import Invariants
 from tests.simulation.explorer.leaks import leftovers

@@ -6,7 +6,7 @@ from collections import Counter
 from functools import cache
 
 import covey
-from covey.system import interface as system
+from covey.system import interface_record as system
 from tests.modes import open_without_secret
 
 from . import tcp, udp

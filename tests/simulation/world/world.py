@@ -13,7 +13,7 @@ import traceback
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from covey import unexpected
+from covey.util import unexpected
 
 from .hashes import hashes_by_number
 from .hosts import Host

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from covey.discovery.interfaces import choose
 from covey.mesh.events import Entered, Exited
-from covey.system.interface import Flag, Interface
+from covey.system.interface_record import Flag, Interface
 from covey.tools.commands.agent import choose_report, command, notify_systemd, report_json, report_lines
 from covey.tools.reports import Machine
 from tests.marks import not_on_windows

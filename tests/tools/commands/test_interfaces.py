@@ -5,7 +5,7 @@ import json
 import pytest
 
 from covey.discovery.interfaces import Candidate
-from covey.system.interface import Flag, Hardware, Interface
+from covey.system.interface_record import Flag, Hardware, Interface
 from covey.tools.main import run
 from covey.tools.reports import candidate_fields, candidate_line
 

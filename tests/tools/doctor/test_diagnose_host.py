@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from covey.discovery.interfaces import Candidate
 from covey.discovery.nearby import NearbyNode
-from covey.system.interface import Flag, Hardware, Interface
+from covey.system.interface_record import Flag, Hardware, Interface
 from covey.system.neighbours import NeighbourTable
 from covey.tools.doctor import diagnose_lan as diagnose_lan_module
 from covey.tools.doctor import facts, firewall

@@ -6,7 +6,7 @@ import pytest
 
 from covey.errors import ProtocolError
 from covey.mesh.topics.multicast.wire import PORT
-from covey.system.interfaces import interface_addresses
+from covey.system.interface_lookup import interface_addresses
 from covey.tools.doctor.diagnose_multicast import diagnose_multicast
 from covey.tools.doctor.facts import MulticastFacts, ProbeResults, Verdict
 from covey.tools.doctor.multicast import MulticastResponder, examine_multicast

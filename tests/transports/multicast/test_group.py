@@ -13,7 +13,7 @@ import pytest
 
 import covey
 from covey.system.datagrams import receive
-from covey.system.interfaces import interface_addresses
+from covey.system.interface_lookup import interface_addresses
 from covey.transports.multicast.endpoint import group_endpoint
 from covey.transports.multicast.group import GroupReceiver, GroupSender
 from covey.transports.transport import StreamOptions

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from covey.system import unix_sockets
-from covey.system.interface import Interface
+from covey.system.interface_record import Interface
 from covey.transports.multicast import siblings
 from covey.transports.multicast.siblings import SiblingSocket
 from covey.transports.pgm.constants import NAK, ODATA

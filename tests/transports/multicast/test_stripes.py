@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from covey.system.interfaces import interface_addresses
+from covey.system.interface_lookup import interface_addresses
 from covey.transports.multicast import sockets, stripes
 from covey.transports.multicast.endpoint import group_endpoint
 from covey.transports.multicast.group import GroupSender

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from covey.rate_limits import TokenBucket
 from covey.transports.pgm import constants as c
 from covey.transports.pgm.settings import ParitySettings, SenderSettings
+from covey.util.rate_limits import TokenBucket
 from tests.transports.pgm.simnet import Impairments, SimNet
 from tests.transports.pgm.test_sender import Bench
 

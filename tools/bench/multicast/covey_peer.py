@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import covey
-from covey import timers
+from covey.util import timers
 
 from .stream import (
     GROUP,

@@ -21,12 +21,12 @@ from typing import Any, Self
 import click
 
 import covey
-from covey import timers
 from covey.tools import children
 from covey.tools.advice import one_line
 from covey.tools.bench.report import Row, Summary
 from covey.tools.output import write_notice
 from covey.tools.signals import run_interruptible
+from covey.util import timers
 
 from .segment import NamespaceError, Segment
 from .stream import PeerSpec

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from covey.system.interfaces import interface_addresses
+from covey.system.interface_lookup import interface_addresses
 from tests.mesh.topics.multicast.patience import be_patient
 
 

@@ -20,7 +20,7 @@ from covey.mesh.topics.state.ledger import Ledger
 from covey.mesh.topics.state.marks import as_last_words
 from covey.mesh.topics.state.stored_frames import as_message
 from covey.mesh.topics.storage.ingest import Ingest
-from covey.system.clock import ClockSteps
+from covey.system.suspend_clock import ClockSteps
 from tests.mesh.topics.ends import Publisher
 from tests.waiting import until
 

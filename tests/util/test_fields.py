@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from covey.errors import ProtocolError
-from covey.fields import Fields
+from covey.util.fields import Fields
 
 
 def test_fields_are_read_in_order() -> None:

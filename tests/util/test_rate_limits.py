@@ -2,7 +2,7 @@ from math import inf
 
 import pytest
 
-from covey.rate_limits import RateLimits, TokenBucket
+from covey.util.rate_limits import RateLimits, TokenBucket
 
 
 def test_a_rate_is_enforced_over_time() -> None:

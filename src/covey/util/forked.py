@@ -18,8 +18,8 @@ from types import FrameType, ModuleType
 from typing import Any
 from weakref import WeakSet
 
-from covey.internals import innermost_frames
-from covey.native import native
+from covey.util.internals import innermost_frames
+from covey.util.native import native
 
 _TIMEOUT = 10.0
 """Seconds that a fork waits for imports. The other thread may be waiting for a module that this one is importing."""

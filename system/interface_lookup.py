@@ -10,7 +10,7 @@ import socket
 import sys
 from collections.abc import Sequence
 
-from .interface import Flag, Interface
+from .interface_record import Flag, Interface
 from .interface_snapshot import current_rows
 from .sockets import open_socket
 

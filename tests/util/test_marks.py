@@ -4,9 +4,9 @@ import inspect
 import re
 
 import covey
-from covey.marks import is_asynchronous, role_of
 from covey.messaging.sending import BalancedSender
 from covey.messaging.socket import Socket
+from covey.util.marks import is_asynchronous, role_of
 from tests.blocking import stubs
 
 

@@ -6,7 +6,7 @@ import sys
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, ip_address
 
-from covey.values import Value
+from covey.util.values import Value
 
 _MAX_NETWORKS = 4096
 """Parsed networks that are cached. A host has one for each bridge of its containers."""

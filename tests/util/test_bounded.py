@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from covey.bounded import BoundedTable, NodeTable
+from covey.util.bounded import BoundedTable, NodeTable
 
 
 def test_the_oldest_entry_is_evicted() -> None:

@@ -11,9 +11,9 @@ import pytest
 
 import covey
 import covey.blocking
-from covey.durations import check_duration
 from covey.errors import OptionError
 from covey.tools.main import _covey
+from covey.util.durations import check_duration
 
 DURATIONS = {"timeout", "drain", "max_age", "since", "commit_interval", "check_interval", "check_timeout"}
 ARGUMENTS = {"handler": print, "jobs": [1], "port": 80, "path": ":memory:"}

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from covey import native
+from covey.util import native
 
 
 async def test_a_thread_returns_its_result_or_raises_its_error():

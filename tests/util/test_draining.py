@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 
 import covey
-from covey.draining import drain
+from covey.util.draining import drain
 from tests.lan.forking import python_process
 from tests.mqtt.helpers import Client
 from tests.ports import free_port

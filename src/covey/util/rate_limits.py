@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-from covey.bounded import BoundedTable
+from covey.util.bounded import BoundedTable
 
 
 class TokenBucket:

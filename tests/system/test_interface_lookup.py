@@ -11,9 +11,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from covey.system import bsd_interfaces, interfaces
-from covey.system.interface import Flag, Interface
-from covey.system.interfaces import interface_addresses, zone_number, zone_of
+from covey.system import bsd_interfaces, interface_lookup
+from covey.system.interface_lookup import interface_addresses, zone_number, zone_of
+from covey.system.interface_record import Flag, Interface
 from tests.conftest import LanFactory
 from tests.marks import linux_only
 
@@ -56,7 +56,7 @@ async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
     with host.inside():
         found = {
             interface.name: (interface.kind, interface.part_of, interface.ports)
-            for interface in interfaces.list_interfaces()
+            for interface in interface_lookup.list_interfaces()
         }
     assert found["eth0"] == ("veth", "bridge", ())
     assert found["office"] == ("bridge", "", ("eth0",))
@@ -142,7 +142,7 @@ async def test_only_a_default_route_of_the_main_table_is_a_gateway(lan: LanFacto
     host.add_interface("proxy0", "10.88.0.1/24", network="br1")
     host.shell("ip route replace default dev eth0; ip route add default dev proxy0 table 2005")
     with host.inside():
-        assert {row.name for row in interfaces.list_interfaces() if row.has_gateway} == {"eth0"}
+        assert {row.name for row in interface_lookup.list_interfaces() if row.has_gateway} == {"eth0"}
 
 
 @pytest.mark.lan

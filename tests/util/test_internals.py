@@ -1,4 +1,4 @@
-"""Each private name of CPython and asyncio still does what covey needs, and only `covey.internals` uses them."""
+"""Each private name of CPython and asyncio still does what covey needs, and only `covey.util.internals` uses them."""
 
 import _thread
 import ast
@@ -15,8 +15,8 @@ from contextlib import closing
 
 import pytest
 
-from covey import internals
 from covey.system.loops import running_loop
+from covey.util import internals
 from tests.architecture.tree import modules, statements
 from tests.lan.host import environment
 from tests.waiting import blocking_until
@@ -101,7 +101,7 @@ def test_signal_handlers_are_those_of_the_signal_module():
 def test_a_socket_pair_is_not_gevents():
     program = """
 from gevent import monkey; monkey.patch_all()
-from covey.internals import socket_pair
+from covey.util.internals import socket_pair
 one, other = socket_pair()
 one.send(b"x")
 assert other.recv(1) == b"x" and "gevent" not in type(one).__module__
@@ -171,7 +171,7 @@ def test_a_function_runs_at_the_end_of_a_child_of_multiprocessing(method, tmp_pa
     (tmp_path / "program.py").write_text(
         f"""
 import multiprocessing, multiprocessing.util
-from covey.internals import call_at_end_of_child
+from covey.util.internals import call_at_end_of_child
 call_at_end_of_child(int, lambda _: print(multiprocessing.current_process().name, flush=True))
 if __name__ == "__main__":
     child = multiprocessing.get_context({method!r}).Process(name="child")
@@ -225,5 +225,5 @@ def private_names(tree):
 @pytest.mark.integration
 def test_no_other_module_uses_a_private_name():
     found = {name: {*private_names(ast.parse(path.read_bytes()))} for name, path in modules().items()}
-    assert {"_set_running_loop", "_signal", "_local", "_is_owned"} <= found.pop("covey.internals")
+    assert {"_set_running_loop", "_signal", "_local", "_is_owned"} <= found.pop("covey.util.internals")
     assert {name: used for name, used in found.items() if used} == {}

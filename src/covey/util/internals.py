@@ -1,7 +1,7 @@
 """Every private or undocumented name of CPython and asyncio that covey uses, and why nothing public will do.
 
-A new version of Python may change any of them. `tests/test_internals.py` has a test for each, and checks that no other
-module uses one.
+A new version of Python may change any of them. `tests/util/test_internals.py` has a test for each, and checks that no
+other module uses one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from contextvars import Context
 from types import FrameType
 from typing import Any, Final, TypeVar
 
-from covey.native import is_patched, native
+from covey.util.native import is_patched, native
 
 T = TypeVar("T")
 

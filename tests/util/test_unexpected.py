@@ -8,7 +8,7 @@ import logging
 
 import pytest
 
-from covey import unexpected
+from covey.util import unexpected
 
 pytestmark = pytest.mark.unexpected_errors
 

@@ -1,6 +1,6 @@
 import random
 
-from covey.rtt import RttEstimator
+from covey.util.rtt import RttEstimator
 
 
 def after(*seconds: float) -> RttEstimator:

@@ -7,8 +7,8 @@ from math import inf
 
 import pytest
 
-from covey import timers
-from covey.timers import EarliestTimer
+from covey.util import timers
+from covey.util.timers import EarliestTimer
 
 
 @pytest.mark.parametrize("delays", [(0.0, 3600.0), (3600.0, 0.0), (inf, 0.0, inf)])

@@ -12,7 +12,7 @@ import pytest
 from msgspec import field
 from msgspec.structs import replace
 
-from covey.values import Value
+from covey.util.values import Value
 
 
 class Point(Value):

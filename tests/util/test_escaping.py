@@ -8,8 +8,8 @@ import pytest
 
 import covey
 from covey import errors
-from covey.logs import get_logger
 from covey.mqtt.http.formats import error_json
+from covey.util.logs import get_logger
 from tests.architecture.tree import modules
 
 FORGED = "\x1b[2J\nCRITICAL forged"
