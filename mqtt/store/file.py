@@ -8,15 +8,23 @@ import os
 import sqlite3
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from itertools import count
 from typing import NamedTuple
 
 from covey.errors import ResourceError
 from covey.system.checkpoints import CHECK_INTERVAL, IdleCheckpoint
+from covey.system.databases import (
+    connect,
+    identity_of,
+    recreate,
+    result_code,
+    set_aside,
+    was_deleted,
+    write_copy,
+)
 from covey.system.descriptors import closing_on_error
 from covey.system.file_thread import FileThread
-from covey.system.files import create_if_missing, replace_file
 from covey.util.logs import get_logger
 from covey.util.timers import wait_event
 
@@ -33,12 +41,10 @@ _DEFAULT_FILE_INTERVAL = 30.0
 """The same for a file that the user has not asked for, which must not wear out an SD card."""
 _LOCK_TIMEOUT = 2.0
 """Seconds to wait for a file that is in use, because the previous broker may still be stopping."""
-_MAX_JOURNAL_BYTES = 8 << 20
-"""The size to which SQLite's journal shrinks after a large transaction."""
-_PRIMARY_CODE = 0xFF
-"""The bits of an extended error code that hold its kind."""
-_DAMAGE = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-"""The error codes that blame the content of a file. A row that cannot be decoded counts as corrupt."""
+_DELETION_CHECK_INTERVAL = 30.0
+"""Seconds after which an idle broker checks that its file still exists."""
+_DAMAGE = (0, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+"""The result codes that blame the content of a file. A row that cannot be decoded has the code 0."""
 _ADVICE = "name another file with --store, or run without one with --no-store"
 
 
@@ -98,6 +104,9 @@ class BrokerFile:
         self.journal = SessionJournal()
         self._commit_interval = commit_interval
         self._path = path
+        self._real_path = path
+        """The path without symbolic links. SQLite puts the journal there."""
+        self._identity: tuple[int, int] | None = None
         self._is_default = is_default
         self._retained = retained
         self._database: sqlite3.Connection
@@ -155,50 +164,48 @@ class BrokerFile:
             _log.warning("another broker uses the default file, so this one uses %s; see --store", self._path)
 
     def _connect_or_replace(self, cleanup: ExitStack) -> _Tables:
-        os.makedirs(os.path.dirname(self._path), 0o700, exist_ok=True)
+        self._create_folder()
         try:
             return self._connect(cleanup)
         except _DamagedError as error:
-            aside = f"{self._path}.damaged"
-            replace_file(self._path, aside)
-            with suppress(FileNotFoundError):
-                replace_file(f"{self._path}-wal", f"{aside}-wal")
+            aside = set_aside(self._real_path)
             _log.error("%s; the broker starts empty, and has moved the damaged file to %s", error, aside)
         return self._connect(cleanup)
 
+    def _create_folder(self) -> None:
+        os.makedirs(os.path.dirname(self._path), 0o700, exist_ok=True)
+
     def _connect(self, cleanup: ExitStack) -> _Tables:
         path = self._path
+        self._real_path = os.path.realpath(path)
         try:
-            create_if_missing(path)  # SQLite keeps its mode.
-            modified_at = os.path.getmtime(path)
-            database = sqlite3.connect(
-                path, isolation_level=None, check_same_thread=False, timeout=_LOCK_TIMEOUT
-            )
-            with closing_on_error(database):
-                tables = self._read(database, modified_at)
+            modified_at = os.path.getmtime(path) if os.path.exists(path) else time.time()
+            self._open_database()
+            with closing_on_error(self._database):
+                tables = self._read(self._database, modified_at)
         except OSError as error:
             raise ResourceError.of(path, error) from error
         except (sqlite3.Error, ValueError, LookupError, TypeError) as error:
-            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & _PRIMARY_CODE
+            code = result_code(error)
             if code == sqlite3.SQLITE_BUSY:
                 raise ResourceError(path, "another broker uses it", errno.EBUSY) from error
             kind = _DamagedError if code in _DAMAGE else ResourceError
             raise kind(path, str(error)) from error
-        self._database = cleanup.enter_context(closing(database))
-        self._checkpoint = IdleCheckpoint(database)
+        cleanup.callback(self._close_database)
         return tables
+
+    def _open_database(self) -> None:
+        self._database = connect(self._real_path, _LOCK_TIMEOUT)
+        self._identity = identity_of(self._real_path)
+        self._checkpoint = IdleCheckpoint(self._database)
+
+    def _close_database(self) -> None:
+        self._database.close()
 
     def _read(self, database: sqlite3.Connection, modified_at: float) -> _Tables:
         execute = database.execute
-        # The lock is then held until the file is closed, which keeps a second broker from using it.
-        execute("PRAGMA locking_mode = EXCLUSIVE")
-        execute("PRAGMA journal_mode = WAL")
-        execute(f"PRAGMA journal_size_limit = {_MAX_JOURNAL_BYTES}")
-        # The broker confirms deletions as stored, so they must survive a power failure. macOS needs both settings.
-        execute("PRAGMA synchronous = FULL")
-        execute("PRAGMA fullfsync = 1")
         execute("BEGIN IMMEDIATE")
-        migrate(database, modified_at)
+        migrate(database, self._path, modified_at)
         # Damage to an index or a free page would otherwise show only when every write fails.
         if self._is_default and execute("PRAGMA quick_check(1)").fetchone() != ("ok",):
             raise ValueError("it fails SQLite's integrity check")
@@ -210,13 +217,11 @@ class BrokerFile:
     def _set_aside_retained(self) -> None:
         """Copy the file, and delete its retained messages. Sessions stay, because no other broker has them."""
         aside = f"{self._path}.old"
+        write_copy(self._database, aside)
         try:
-            create_if_missing(aside)
-            with closing(sqlite3.connect(aside)) as copy:
-                self._database.backup(copy)
             self._database.execute("DELETE FROM retained")
-        except (OSError, sqlite3.Error) as error:
-            raise ResourceError(aside, str(error)) from error
+        except sqlite3.Error as error:
+            raise ResourceError(self._path, str(error)) from error
         _log.warning(
             "%s is so old that the other brokers have forgotten which of its retained messages were deleted; this "
             "broker uses their messages, and has moved its own to %s",
@@ -228,10 +233,12 @@ class BrokerFile:
 
     async def run(self) -> None:
         """Write changes periodically, or at once if they are awaited, until cancelled."""
+        check_at = time.monotonic() + _DELETION_CHECK_INTERVAL
         while True:
             await self._wait_for_next_commit()
             self._is_awaited.clear()
-            if self._retained.changed or self.journal.changes:
+            if self._retained.changed or self.journal.changes or time.monotonic() >= check_at:
+                check_at = time.monotonic() + _DELETION_CHECK_INTERVAL
                 # The thread cannot be cancelled, so `close` must be able to wait for it.
                 self._writing = asyncio.create_task(self._write(), name="write of the MQTT store")
                 await asyncio.shield(self._writing)
@@ -299,16 +306,28 @@ class BrokerFile:
         rows = [RetainedRow.of(topic, self._retained) for topic in topics]
         try:
             await self._thread.run(self._store, rows, SessionUpdate(changes, self.journal))
-        except sqlite3.Error as error:
-            # The next write tries them again.
+        except (sqlite3.Error, ResourceError, OSError) as error:
+            # The next write tries these changes again.
             self._retained.changed |= topics
             self.journal.put_back(changes)
+            write.failure = str(error).removeprefix(f"{self._real_path}: ")
             if not previous.failure:
-                _log.warning("%s: retained messages and sessions cannot be stored: %s", self._path, error)
-            write.failure = str(error)
+                _log.warning(
+                    "%s: retained messages and sessions cannot be stored: %s", self._path, write.failure
+                )
         write.has_ended.set()
 
+    def _restore_if_deleted(self) -> None:
+        if not was_deleted(self._real_path, self._identity, "broker"):
+            return
+        if self._is_default:
+            self._create_folder()
+        recreate(self._database, self._real_path)
+        self._open_database()
+        _log.warning("%s was deleted while its broker was running, and is written again", self._path)
+
     def _store(self, rows: list[RetainedRow], sessions: SessionUpdate) -> None:
+        self._restore_if_deleted()
         database = self._database
         changes_before = database.total_changes
         with closing(database.cursor()) as cursor:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import sqlite3
 
+from covey.system.databases import refuse_newer_format
+
 _APPLICATION = 0x636F766D
 """Identifies the file as a covey broker's store (SQLite's application_id)."""
+_VERSION = 4
+"""The format that this release writes (SQLite's user_version)."""
 _VERSION_1 = """CREATE TABLE retained (
     topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
     ends REAL)"""
@@ -42,15 +46,17 @@ _VERSION_4 = (
 """See `sessions.py`."""
 
 
-def migrate(database: sqlite3.Connection, modified_at: float) -> None:
+def migrate(database: sqlite3.Connection, path: str, modified_at: float) -> None:
     """Within a transaction, create the tables that are missing.
 
     Args:
         database: a broker's file, or an empty one.
+        path: its path, for errors.
         modified_at: the Unix time of its last change, which versions before 4 do not record.
 
     Raises:
         ValueError: the file belongs to another program.
+        ResourceError: the file has a newer format.
     """
     execute = database.execute
     (application,) = execute("PRAGMA application_id").fetchone()
@@ -62,6 +68,7 @@ def migrate(database: sqlite3.Connection, modified_at: float) -> None:
     elif application != _APPLICATION:
         raise ValueError("is not a file of `covey mqtt --store`")
     (found,) = execute("PRAGMA user_version").fetchone()
+    refuse_newer_format(path, found, _VERSION)
     for version, statements in (2, _VERSION_2), (3, _VERSION_3), (4, _VERSION_4):
         if found < version:
             for statement in statements:

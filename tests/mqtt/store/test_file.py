@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -68,6 +69,49 @@ async def test_a_file_serves_one_broker_and_nothing_else(serve, tmp_path):
     database.close()
     with pytest.raises(ResourceError, match="is not a file of"):
         await serve("third", store=other)
+
+
+@not_on_windows("Windows cannot delete an open file")
+@pytest.mark.parametrize("deleted", ["file", "journal", "folder"])
+async def test_a_file_that_is_deleted_while_it_is_open_is_written_again(tmp_path, caplog, deleted):
+    path, retained = tmp_path / "state" / "retained.db", RetainedMessages()
+    file = BrokerFile(str(path), retained, 0.0, is_default=True)
+    await file.open(is_never)
+    retained.put(Batch("before", [b"1"]), time.time(), UUID(int=1))
+    await file._write()
+    if deleted == "folder":
+        await asyncio.to_thread(shutil.rmtree, path.parent)
+    else:
+        await asyncio.to_thread(path.with_suffix(".db" if deleted == "file" else ".db-wal").unlink)
+    retained.put(Batch("after", [b"2"]), time.time(), UUID(int=1))
+    await file._write()
+    await file.close()
+    assert caplog.text.count("is written again") == 1
+    file = BrokerFile(str(path), RetainedMessages())
+    assert {batch.topic for batch, *_ in (await file.open(is_never)).retained} == {"before", "after"}
+    await file.close()
+
+
+@not_on_windows("Windows has no modes")
+async def test_an_existing_file_and_its_journal_become_private(tmp_path):
+    path = tmp_path / "retained.db"
+    path.touch()
+    path.chmod(0o644)
+    file = BrokerFile(str(path), RetainedMessages())
+    await file.open(is_never)
+    assert [one.stat().st_mode & 0o777 for one in (path, path.with_suffix(".db-wal"))] == [0o600, 0o600]
+    await file.close()
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+async def test_a_newer_format_is_refused_and_left_in_place(tmp_path, is_default):
+    path = str(tmp_path / "retained.db")
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(f"{VERSION_1} PRAGMA user_version = 99;")
+    with pytest.raises(ResourceError, match="written by a newer covey"):
+        await BrokerFile(path, RetainedMessages(), is_default=is_default).open(is_never)
+    with closing(sqlite3.connect(path)) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (99,)
 
 
 VERSION_1 = """PRAGMA application_id = 1668249197;

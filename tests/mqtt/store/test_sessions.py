@@ -329,7 +329,7 @@ def test_the_file_matches_the_session_after_any_changes_and_failed_writes(seed, 
     session.start_journal(journal)
     unwritten = None
     with closing(sqlite3.connect(":memory:")) as database:
-        migrate(database, 0.0)
+        migrate(database, ":memory:", 0.0)
         for step in range(500):
             action = chance.choice(["publish", "acknowledge", "acknowledge", "toggle", "write", "fail"])
             if action == "publish":
