@@ -8,6 +8,7 @@ A signal has two handlers: the system calls a C function, and if that is Python'
 from __future__ import annotations
 
 import ctypes
+import os
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -71,3 +72,16 @@ def replace_python_handler(number: int, handler: Any) -> None:
         finally:  # The handler of a pending signal may have raised, or may have set another one.
             if get_signal_handler(number) is handler:
                 _sigaction(number, action, None)
+
+
+def set_exit_status(status: int) -> None:
+    """Change the status of a process that is already exiting. Python ignores `sys.exit` in an exit hook."""
+    if sys.platform == "win32":
+        # The C library of Windows passes no argument to an exit hook, so the remaining hooks are skipped.
+        for stream in filter(None, (sys.stdout, sys.stderr)):
+            stream.flush()
+        os._exit(status)
+    else:
+        # The C library calls `_exit(status)` after Python has run its other hooks and closed its files.
+        library = ctypes.CDLL(None)
+        library["__cxa_atexit"](library["_exit"], ctypes.c_void_p(status), None)

@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Any, Self, TypeVar
 
 T = TypeVar("T")
-_REPEAT_WINDOW = 0.1
+REPEAT_WINDOW = 0.1
 """Seconds within which another SIGTERM counts as the same one. `timeout` signals the process, and then its group."""
 _active: list[StopSignals] = []
 
@@ -105,7 +105,7 @@ class StopSignals:
         if self.received and number == getattr(signal, "SIGHUP", None):
             return  # A closing terminal sends several, and none of them asks to skip the cleanup.
         is_repeat = number == signal.SIGTERM and number in self.received
-        if is_repeat and monotonic() < self._received_at + _REPEAT_WINDOW:
+        if is_repeat and monotonic() < self._received_at + REPEAT_WINDOW:
             return
         # Cancelling has no effect on a forked child, on a blocked loop, or on a thread that outlives the main task.
         is_stuck = is_repeat and not self._has_cancelled

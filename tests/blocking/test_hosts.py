@@ -278,6 +278,37 @@ def test_a_node_without_a_block_waits_for_its_backlog_only_at_a_normal_end(end, 
     assert ("waits for the backlog" in output) == waits
 
 
+SIGNAL_IN_THE_FINAL_WAIT = """
+import asyncio, atexit, signal, sys
+atexit.register(print, "later hooks run")
+import covey.blocking as covey
+from covey.mesh.topics.publishing.publication import Publication
+async def wait_forever(*_):
+    signal.raise_signal(signal.{name})
+    await asyncio.Event().wait()
+signal.signal(signal.{name}, {handler})
+with covey.Node(secret=(secret := covey.Secret.generate()), interface="lo") as other, other.subscribe("t"):
+    node = covey.Node(secret=secret, interface="lo").open()
+    node.wait_subscribed("t", timeout=60)
+    node.publish("t", 1)
+Publication.drain_backlogs = wait_forever
+"""
+
+
+@not_on_windows("Windows has no SIGTERM for a handler")
+@pytest.mark.parametrize(
+    ("name", "handler", "status"),
+    [
+        ("SIGINT", "signal.default_int_handler", 130),
+        ("SIGTERM", "lambda *_: sys.exit(143)", 143),
+        ("SIGTERM", "lambda *_: None", 0),
+    ],
+)
+def test_a_signal_ends_the_final_wait_and_its_handler_decides_the_status(name, handler, status):
+    program = SIGNAL_IN_THE_FINAL_WAIT.format(name=name, handler=handler)
+    assert "later hooks run" in run(program, status=status)
+
+
 def test_a_task_of_the_application_cleans_up_before_the_program_ends():
     program = """
 import asyncio, threading, time

@@ -1,6 +1,8 @@
 """A program that ends normally delivers its backlog. Any other end is quick."""
 
 import asyncio
+import signal
+from functools import partial
 
 import pytest
 
@@ -211,3 +213,38 @@ async def test_a_receiver_without_progress_is_given_up(world, way, mishap, size,
     if mishap == "unplug" and way != "publish":
         limit = max(limit, 5)  # Even small whispers are waited for until the peer counts as dead.
     assert await send_and_leave(camera, desk, way, 60, size) < limit
+
+
+@pytest.mark.parametrize(
+    ("way", "wait", "signals_at", "is_delivered"),
+    [
+        *[(way, False, [3], False) for way in WAYS],
+        ("publish", True, [3], True),
+        ("publish", True, [3, 3.01], True),  # `timeout` signals the process, and then its group.
+        ("publish", True, [3, 4], False),
+    ],
+)
+@simulated
+async def test_a_signal_gives_up_plain_messages_and_a_second_one_all(
+    world, way, wait, signals_at, is_delivered
+):
+    camera, desk, received = await start(world, 100_000)
+    if wait:
+        camera.node.publish = partial(camera.node.publish, wait=True)
+    handled = []
+
+    def handle(number, _):
+        handled.append(number)
+
+    previous = signal.signal(signal.SIGTERM, handle)
+    try:
+        for delay in signals_at:
+            asyncio.get_running_loop().call_later(delay, signal.raise_signal, signal.SIGTERM)
+        seconds = await send_and_leave(camera, desk, way, 100, 20_000)
+        assert signal.getsignal(signal.SIGTERM) is handle
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+    await asyncio.sleep(1)
+    assert len(handled) == len(signals_at)
+    assert (len(received) == 100) == is_delivered
+    assert is_delivered or seconds < signals_at[-1] + 2
