@@ -91,13 +91,20 @@ class Subscriber:
 
 @dataclass(frozen=True)
 class Scenario:
-    """`uplink` is the publisher's speed in Mbit/s. If it `starts_cold`, its subscribers connect as it publishes."""
+    """A publisher with its subscribers.
+
+    Attributes:
+        uplink: the publisher's speed in Mbit/s.
+        starts_cold: whether the subscribers connect as it publishes.
+        stalls: when the publisher's process is stopped.
+    """
 
     streams: tuple[Stream, ...]
     subscribers: tuple[Subscriber, ...]
     uplink: float = 100
     seed: int = 0
     starts_cold: bool = False
+    stalls: tuple[tuple[float, float], ...] = ()
 
 
 @dataclass
@@ -271,7 +278,8 @@ class _Play:
         sampling = asyncio.create_task(self._sample_members(publisher))
         world.network.taps.append(lambda packet: self._count(packet, host))
         await asyncio.gather(
-            *[publisher.run(self._publish(publisher.node, one)) for one in self.scenario.streams]
+            self._stall(publisher, self.scenario.stalls),
+            *[publisher.run(self._publish(publisher.node, one)) for one in self.scenario.streams],
         )
         self.result.members = publisher.node.statistics().multicast_subscribers
         subscriptions = await starting
@@ -323,16 +331,9 @@ class _Play:
             is_cut = traits.cut is not None and traits.cut[0] <= self._now < traits.cut[1]
             return is_cut or self.world.random.random() < traits.loss
 
-        async def stall():
-            for begin, end in traits.stalls:
-                await self._sleep_until(begin)
-                process.stop()
-                await self._sleep_until(end)
-                process.resume()
-
         if traits.cut or traits.loss:
             self.world.drop(is_lost)
-        stalling = asyncio.gather(*[stall()] if traits.stall else [])
+        stalling = asyncio.gather(*[self._stall(process, traits.stalls)] if traits.stall else [])
         await self._sleep_until(traits.joins_at)
         subscription = await process.enter(
             process.call(process.node.subscribe, traits.pattern, latest=traits.latest)
@@ -340,6 +341,13 @@ class _Play:
         process.run(self._read(subscription, traits, outcome))
         await stalling
         return subscription
+
+    async def _stall(self, process, stalls):
+        for begin, end in stalls:
+            await self._sleep_until(begin)
+            process.stop()
+            await self._sleep_until(end)
+            process.resume()
 
     async def _read(self, subscription, traits, outcome):
         async for message in subscription:

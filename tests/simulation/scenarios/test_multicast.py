@@ -148,7 +148,7 @@ def test_slow_subscribers_keep_the_feed_of_an_upload_that_never_has_to_wait():
     assert run(Scenario((stream,), (Subscriber(work=0.2),) * 4, 1000), multicast=True).copies < 1.2
 
 
-def test_reliable_frames_leave_their_feed_if_the_publisher_computes_briefly():
+def test_reliable_frames_stay_prompt_if_the_publisher_computes_briefly():
     stream = Stream(size=400_000, interval=0.08, count=45, computes=True, wait=True)
     tested = run(Scenario((stream,), (FAST,) * 4, 1000), multicast=True)
     assert all(
@@ -156,10 +156,27 @@ def test_reliable_frames_leave_their_feed_if_the_publisher_computes_briefly():
     )
 
 
+@pytest.mark.parametrize(("seconds", "megabytes"), [(0.08, 24), (1.2, 6)])
+def test_an_upload_from_a_slow_source_keeps_its_feed(seconds, megabytes):
+    stream = Stream(size=1 << 20, interval=seconds, count=megabytes, computes=True, wait=True)
+    assert run(Scenario((stream,), (FAST,) * 4), multicast=True).copies < 1.15
+
+
+def test_an_upload_keeps_its_feed_while_the_publisher_waits_for_a_processor():
+    stalls = tuple((0.1 * n, 0.1 * n + 0.06) for n in range(1, 50))
+    assert run(Scenario((upload(24),), (FAST,) * 4, stalls=stalls), multicast=True).copies < 1.15
+
+
+@pytest.mark.parametrize("paused", [1, 2])
+def test_subscribers_that_have_paused_return_to_the_feed_of_an_upload(paused):
+    subscribers = (Subscriber(stall=(0.5, 2.5)),) * paused + (FAST,) * 4
+    assert run(Scenario((upload(64),), subscribers), multicast=True).members == len(subscribers)
+
+
 def test_an_upload_leaves_its_feed_if_the_publisher_blocks():
     blocker = Stream("other", 10, interval=0.3, count=20, computes=True)
     tested = run(Scenario((upload(40), blocker), (FAST,) * 4, 1000), multicast=True)
-    assert not any(2.5 < moment < 3 for outcome in tested.outcomes for moment in outcome.in_feed)
+    assert not any(3.5 < moment < 4 for outcome in tested.outcomes for moment in outcome.in_feed)
 
 
 def test_a_very_slow_subscriber_does_not_keep_the_others_behind_an_upload():

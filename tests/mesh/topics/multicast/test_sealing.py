@@ -50,13 +50,13 @@ def test_a_stream_of_large_messages_needs_no_digests(members, monkeypatch):
 
 def test_a_large_feed_has_macs_only_while_they_take_few_of_its_bytes():
     sealer, rotations = Sealer(os.urandom), []
-    opener = Opener(sealer.rotate(40)[-1])
+    opener = Opener(sealer.rotate(32)[-1])
     for number, size in enumerate([1000] * 300 + [64_000] * 16 + [1000, 9000] * 100 + [1000] * 300):
         assert opener.open(number, sealer.seal(number, bytes(size))) == bytes(size)
         if sealer.wants_rotation:
-            opener = Opener(sealer.rotate(40)[-1])
+            opener = Opener(sealer.rotate(32)[-1])
             rotations.append((size, sealer.overhead))
-    assert rotations == [(64_000, 16 + 40 * 8), (1000, 16 + 64)]
+    assert rotations == [(64_000, 16 + 32 * 8), (1000, 16 + 64)]
 
 
 def test_datagrams_contain_no_clear_text():
