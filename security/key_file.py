@@ -1,4 +1,4 @@
-"""Reads and writes key files, and finds the folder for state."""
+"""Reads and writes key files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from io import FileIO
 
 from covey.errors import KeyFileError
-from covey.system.accounts import home_folder
 from covey.system.entries import open_for_reading
 from covey.system.permissions import check_secret, warn_if_unprotected
 from covey.system.private_files import write_file
@@ -104,17 +103,20 @@ def text_of(name: str, content: bytes, limit: int) -> str:
         return content.decode("latin-1")
 
 
-def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, overwrite: bool) -> None:
+def write_key_file(
+    path: str | os.PathLike[str], text: str, *, secret: bool, overwrite: bool, for_everybody: bool = False
+) -> None:
     """Write a key file; with `secret`, only its owner can read a new one, or the group of a shared folder.
 
-    An existing file is replaced only with `overwrite`. It keeps its owner, group, mode and links.
+    An existing file is replaced only with `overwrite`. It keeps its owner, group and links, and its mode unless
+    `for_everybody` asks for mode 0644.
 
     Raises:
         KeyFileError: the file exists and may not be overwritten, or cannot be written.
     """
     target = os.fspath(path)
     try:
-        write_file(target, text.encode(), secret=secret, overwrite=overwrite)
+        write_file(target, text.encode(), secret=secret, overwrite=overwrite, for_everybody=for_everybody)
         if secret:
             warn_if_unprotected(target)
     except FileExistsError as error:
@@ -132,20 +134,3 @@ def remove_leftovers(folder: str) -> None:
 
 def _reason(error: OSError) -> str:
     return (error.strerror or str(error)).lower()
-
-
-STATE_VARIABLE = "COVEY_STATE_DIR"
-
-
-def state_path(*names: str) -> str:
-    """Return the path of a file in this user's state folder.
-
-    The folder is `COVEY_STATE_DIR`, systemd's `StateDirectory=` or `$XDG_STATE_HOME/covey`, whichever is set first.
-    The default is `%LOCALAPPDATA%\\covey` on Windows and `~/.local/state/covey` elsewhere.
-    """
-    folder = os.environ.get(STATE_VARIABLE) or os.environ.get("STATE_DIRECTORY", "").partition(":")[0]
-    if not folder:
-        base = os.environ.get("XDG_STATE_HOME") or os.environ.get("LOCALAPPDATA")
-        base = base or os.path.join(home_folder(), ".local", "state")
-        folder = os.path.join(base, "covey")
-    return os.path.join(folder, *names)

@@ -1,4 +1,4 @@
-"""Portable file operations: atomic replacement, flushing and locking."""
+"""Portable file operations: creation, atomic replacement, flushing and locking."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from typing import Any
 
 from covey.errors import KeyFileError
 
-from .entries import resolved
+from .entries import FolderEntry, make_folders, resolved
+from .own_folders import is_in_own_folders
 
 LOCK_FILE = ".lock"
 _NOT_WRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS)
@@ -40,18 +41,51 @@ def replace_file(source: str, target: str, folder: int | None = None) -> None:
         time.sleep(0.01)
 
 
+@contextlib.contextmanager
+def entry_for_writing(path: str, *, follow: bool) -> Iterator[FolderEntry]:
+    """Like `resolved`, but first create the missing folders of a path in the configuration or state folder."""
+    if is_in_own_folders(path):
+        make_folders(os.path.dirname(os.path.abspath(path)))
+    with resolved(path, follow=follow) as entry:
+        yield entry
+
+
+def create_file(entry: FolderEntry, mode: int = 0o600, *, for_invoking_user: bool = True) -> int:
+    """Create a file, and return its descriptor. Every file of the configuration and state folders is created here.
+
+    Args:
+        for_invoking_user: whether the user behind sudo gets the file if its folder is that user's. Otherwise one run
+            under sudo would leave a file that the user's own programs cannot open.
+
+    Raises:
+        OSError: the file exists, or cannot be created.
+    """
+    descriptor = entry.open(os.O_RDWR | os.O_CREAT | os.O_EXCL | BINARY, mode)
+    if for_invoking_user:
+        entry.give_to_invoking_user(descriptor)
+    return descriptor
+
+
 def create_if_missing(path: str) -> None:
     """Create a file that only its owner can access, unless a usable one exists.
 
-    That one is not opened, because closing any descriptor of a file releases all of the process's POSIX locks on it,
-    including those of SQLite.
+    A usable file is not opened, because closing any descriptor of a file releases all of the process's POSIX locks on
+    it, including those of SQLite.
 
     Raises:
         OSError: the file cannot be created, read or written.
     """
     is_usable = os.path.isfile(path) and os.access(path, os.R_OK | os.W_OK)
     if not is_usable:
-        os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
+        with entry_for_writing(path, follow=True) as entry:
+            os.close(_open_or_create(entry))
+
+
+def _open_or_create(entry: FolderEntry) -> int:
+    try:
+        return create_file(entry)
+    except FileExistsError:
+        return entry.open(os.O_RDWR)
 
 
 def sync_file(descriptor: int) -> None:
@@ -88,31 +122,22 @@ def locked(folder: str) -> Iterator[None]:
         KeyFileError: the folder does not exist, or the disk is full.
     """
     try:
-        descriptor = _open_lock(os.path.join(folder, LOCK_FILE))
+        with resolved(os.path.join(folder, LOCK_FILE), follow=False) as entry:
+            descriptor = _open_or_create(entry)
     except OSError as error:
         if error.errno not in _NOT_WRITABLE:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
         yield
         return
     try:
-        _lock(descriptor)
+        lock_file(descriptor)
         yield
     finally:
         os.close(descriptor)
 
 
-def _open_lock(path: str) -> int:
-    with resolved(path, follow=False) as entry:
-        try:
-            descriptor = entry.open(os.O_RDWR | os.O_CREAT | os.O_EXCL)
-        except FileExistsError:
-            return entry.open(os.O_RDWR)
-        entry.give_to_invoking_user(descriptor)
-        return descriptor
-
-
-def _lock(descriptor: int) -> None:
-    """Wait for the lock; continue without it if the file system has no locks."""
+def lock_file(descriptor: int) -> None:
+    """Wait for a file's lock, which lasts until the file is closed. Does nothing if the file system has no locks."""
     if sys.platform == "win32":
         import msvcrt
 

@@ -5,16 +5,20 @@ from __future__ import annotations
 import os
 import stat
 import sys
+from contextlib import suppress
 
 from covey.errors import KeyFileError
 from covey.util.logs import get_logger
 
-from .accounts import invoking_uid, user_name
+from .accounts import home_folder, invoking_uid, user_name
+from .own_folders import is_in_own_folders
 from .shell import shell_command
 
 _log = get_logger(__name__)
 _GROUP_AND_OTHERS = 0o077
 _EXECUTABLE = 0o111
+_FS_GROUP_MODE = 0o660
+"""The mode that Kubernetes gives a private file on a volume with `fsGroup`, at each start of a pod."""
 GROUP_SECRET_MODE = 0o440
 """The mode of a secret that root shares with one group."""
 SHARED_FOLDER_MODE = 0o2750
@@ -42,9 +46,16 @@ def check_new_secret(name: str, descriptor: int) -> None:
         KeyFileError: the new file is readable by others although it was created owner-only.
     """
     if sys.platform != "win32" and os.fstat(descriptor).st_mode & _GROUP_AND_OTHERS:
+        home = os.path.join(home_folder(), "")
+        is_in_home = is_in_own_folders(name) or os.path.abspath(name).startswith(home)
+        remedy = "use your home folder"
+        if is_in_home:
+            remedy = (
+                "use a local disk (set XDG_CONFIG_HOME and COVEY_STATE_DIR to folders there), "
+                "or mount this drive with the file mode 0600"
+            )
         raise KeyFileError(
-            name,
-            "other users could read a secret here, as this drive stores no permissions; use your home folder",
+            name, f"other users could read a secret here, as this drive stores no permissions; {remedy}"
         )
 
 
@@ -68,7 +79,8 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
             name,
             f"belongs to {_user(status.st_uid)}, who can read and change this secret; {_copy_advice(name)}",
         )
-    if status.st_mode & _GROUP_AND_OTHERS and not _is_mounted(status, is_read_only=is_read_only):
+    is_exposed = status.st_mode & _GROUP_AND_OTHERS and not _is_mounted(status, is_read_only=is_read_only)
+    if is_exposed and not (is_known and _take_back_from_group(name, status, descriptor)):
         if is_read_only:
             remedy = "it is mounted read-only, so set its mode where that is configured: 0400 or 0440"
         elif is_known and os.geteuid() in (0, status.st_uid):
@@ -84,6 +96,28 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
             _log.warning(
                 "%s: other users can replace this secret: %s %s", name, shell_command(folder), reason
             )
+
+
+def _take_back_from_group(name: str, status: os.stat_result, descriptor: int) -> bool:
+    """Make this user's secret private again if a volume's group has got access; return whether that has succeeded.
+
+    Kubernetes adds that access at each start of a pod, so a `chmod` by hand would not last.
+    """
+    if sys.platform == "win32" or status.st_uid != os.geteuid() or status.st_mode & stat.S_IRWXO:
+        return False
+    with suppress(OSError):
+        has_volume_group = os.stat(os.path.dirname(os.path.abspath(name))).st_mode & stat.S_ISGID
+        is_on_volume = has_volume_group and stat.S_IMODE(status.st_mode) == _FS_GROUP_MODE
+        if is_on_volume or is_in_own_folders(name):
+            os.fchmod(descriptor, status.st_mode & stat.S_IRWXU)
+    if os.fstat(descriptor).st_mode & _GROUP_AND_OTHERS:  # Some file systems ignore a new mode.
+        return False
+    _log.warning(
+        "%s: its group could read this secret, so it is private again now; in Kubernetes, set "
+        "fsGroupChangePolicy: OnRootMismatch",
+        name,
+    )
+    return True
 
 
 def _is_mounted(status: os.stat_result, *, is_read_only: bool) -> bool:

@@ -8,7 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from covey.errors import KeyFileError
-from covey.security.key_file import state_path, write_key_file
+from covey.security.key_file import write_key_file
+from covey.system.own_folders import state_path
 
 from .route import digest, machine_id
 
@@ -28,7 +29,6 @@ def default_client_id(*settings: object) -> str:
 def _stored_token() -> bytes:
     try:
         path = Path(state_path(_FILE))
-        path.parent.mkdir(0o700, parents=True, exist_ok=True)
         with suppress(KeyFileError):  # It usually exists.
             write_key_file(path, secrets.token_hex(16) + "\n", secret=False, overwrite=False)
         return path.read_bytes()

@@ -24,6 +24,7 @@ from covey.system.databases import (
     write_copy,
 )
 from covey.system.descriptors import closing_on_error
+from covey.system.entries import make_folders
 from covey.system.file_thread import FileThread
 from covey.util.logs import get_logger
 from covey.util.timers import wait_event
@@ -173,7 +174,7 @@ class BrokerFile:
         return self._connect(cleanup)
 
     def _create_folder(self) -> None:
-        os.makedirs(os.path.dirname(self._path), 0o700, exist_ok=True)
+        make_folders(os.path.dirname(self._path))
 
     def _connect(self, cleanup: ExitStack) -> _Tables:
         path = self._path

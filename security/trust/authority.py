@@ -20,14 +20,14 @@ from typing import Final
 from msgspec import field
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
-from covey.system.entries import make_folders
 from covey.system.files import locked
+from covey.system.own_folders import STATE_VARIABLE, state_path
 from covey.system.permissions import why_writable_by_others
 from covey.system.shell import shell_command
 from covey.util.values import Value
 
 from ..curve.keys import SECRET_SUFFIX, CurveKeys, load_public_key
-from ..key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file
+from ..key_file import read_key_file, write_key_file
 from ..passphrase import PassphraseSource
 from .announcement_secrets import EpochSecret, secret_in
 from .certificate import (
@@ -41,7 +41,7 @@ from .certificate import (
     key_id,
 )
 from .fingerprint import Fingerprint
-from .issuer_folder import SIGNING_KEY_FILE
+from .issuer_folder import SIGNING_KEY_FILE, write_list_file
 from .membership import MEMBERSHIP_FILE, MEMBERSHIP_TITLE, Membership
 from .node_ids import machine_mark
 from .signing import dearmor, find_armored, read_document
@@ -245,7 +245,7 @@ class Authority:
                     is_superseded = has_left or error.reason in (_REPLACED, _NOT_SIGNED)
                 if is_superseded:
                     return  # Another program has just stored a newer one, which we will read soon.
-                write_key_file(path, text, secret=False, overwrite=True)
+                write_list_file(path, text)
         except KeyFileError as error:
             write_fallback_list(self._fallback_list_path, text, error)
 
@@ -261,9 +261,8 @@ def fallback_list_path(public_key: bytes) -> str:
 def write_fallback_list(path: str, text: str, error: KeyFileError) -> None:
     """Store a list that `error` kept out of the member's folder. Raises KeyFileError if this fails too."""
     try:
-        make_folders(os.path.dirname(path))
-        write_key_file(path, text, secret=False, overwrite=True)
-    except (KeyFileError, OSError):
+        write_list_file(path, text)
+    except KeyFileError:
         raise KeyFileError(
             error.path,
             f"{error.reason}; set {STATE_VARIABLE} to a writable folder that is kept after the program ends",
@@ -285,7 +284,7 @@ def share_revocations(directory: str, data: bytes, rotation: bytes) -> None:
                 return
         except KeyFileError:  # Meshes of different authorities may have the same name.
             return
-        write_key_file(path, text, secret=False, overwrite=True)
+        write_list_file(path, text)
 
 
 def remember_authority(directory: str, public_key: bytes) -> None:

@@ -16,6 +16,7 @@ import contextlib
 import os
 
 from covey.errors import KeyFileError, ProtocolError
+from covey.system.entries import make_folders
 
 from ..key_file import read_key_file, remove_leftovers, write_key_file
 from ..passphrase import Cost, PassphraseSource, is_locked, lock, obtain_passphrase, unlock
@@ -65,7 +66,7 @@ class IssuerFolder:
         """Create the folders that are missing."""
         for path in (self.path, self.members_path):
             try:
-                os.makedirs(path, mode=0o700, exist_ok=True)
+                make_folders(path)
             except OSError as error:
                 raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
 
@@ -172,7 +173,18 @@ class IssuerFolder:
     def write_list(self, revocations: RevocationList) -> None:
         """Store a list, together with the key rotations that members need to verify it."""
         rotation = b"" if self.rotation is None else self.rotation.data
-        self._write(_LIST, document_text(REVOCATIONS_TITLE, revocations.encode(), rotation))
+        write_list_file(
+            self.revocations_path, document_text(REVOCATIONS_TITLE, revocations.encode(), rotation)
+        )
+
+
+def write_list_file(path: str, text: str) -> None:
+    """Write a revocation list. Raises KeyFileError if it cannot be written.
+
+    Everybody may read the file, because a service that could not would go on serving the revoked members. A copy
+    usually inherits that mode.
+    """
+    write_key_file(path, text, secret=False, overwrite=True, for_everybody=True)
 
 
 def _member_file(certificate: Certificate) -> str:

@@ -127,3 +127,45 @@ def test_a_user_who_may_not_write_the_secret_keeps_its_rotations_as_state(machin
     Secret(values[3]).save(file, overwrite=True)
     with machine.user(SERVICE, STATE_DIRECTORY=state):
         assert (Secret.load(file), Secret.load(file).successor) == (Secret(values[3]), None)
+
+
+@pytest.mark.parametrize(
+    ("writer", "before"), [(ADA, (ADA, ADA, 0o600)), (ADA, (ADA, ADA, 0o400)), (0, (0, GROUP, 0o440))]
+)
+def test_a_secret_is_written_into_the_file_that_a_container_has_mounted(machine, writer, before):
+    rotating = Secret.generate()
+    rotating.succeed(Successor(b"N" * 32, 10, 11), 0)
+    file = make(machine.folder / "ada" / "secret", *before)
+    with open(file, "rb", buffering=0) as mounted:
+        for secret in (Secret.generate(), rotating, Secret.generate()):
+            with machine.user(writer):
+                secret.save(file, overwrite=True)
+            assert os.pread(mounted.fileno(), 1000, 0).decode() == secret.text()
+    assert access(file) == before
+
+
+@not_on_windows("Windows replaces the file")
+def test_a_secret_that_is_interrupted_before_its_file_shrinks_has_no_old_successor(tmp_path, monkeypatch):
+    old, new = Secret.generate(), Secret.generate()
+    old.succeed(Successor(b"N" * 32, 10, 11), 0)
+    old.save(file := tmp_path / "secret")
+    seen = []
+    monkeypatch.setattr("covey.system.private_files.sync_file", lambda _: seen.append(Secret.load(file)))
+    new.save(file, overwrite=True)
+    assert [secret.text() for secret in seen] == [new.text()]
+
+
+@not_on_windows("Windows has no modes")
+@pytest.mark.parametrize("former", [None, "private", "hard link"])
+def test_a_file_for_everybody_ignores_the_umask_and_its_former_mode(tmp_path, former):
+    file = tmp_path / "revocations"
+    if former:
+        file.touch(0o600)
+    if former == "hard link":
+        os.link(file, tmp_path / "link")
+    umask = os.umask(0o077)
+    try:
+        write_file(str(file), b"list", secret=False, overwrite=True, for_everybody=True)
+    finally:
+        os.umask(umask)
+    assert (file.read_bytes(), access(file)[2]) == (b"list", 0o644)

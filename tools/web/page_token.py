@@ -12,8 +12,10 @@ from contextlib import suppress
 from aiohttp import web
 
 from covey.errors import KeyFileError
-from covey.security.key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file
+from covey.security.key_file import read_key_file, write_key_file
+from covey.system.entries import make_folders
 from covey.system.file_names import file_name
+from covey.system.own_folders import STATE_VARIABLE, state_path
 from covey.util.logs import get_logger
 
 _log = get_logger(__name__)
@@ -51,8 +53,11 @@ class PageToken:
         """Whether a request has the current token, in its query or as a bearer token."""
         scheme, _, bearer = request.headers.get("Authorization", "").rpartition(" ")
         # The service discovery of Prometheus 2.42 omits the scheme.
-        is_in_header = bearer and scheme.strip().lower() in ("bearer", "")
-        sent = bearer if is_in_header else request.query.get("token", "")
+        is_bearer = scheme.strip().lower() in ("bearer", "")
+        # A proxy may add a bearer token of its own, so the token in the URL counts too.
+        return (is_bearer and self._matches(bearer)) or self._matches(request.query.get("token", ""))
+
+    def _matches(self, sent: str) -> bool:
         return bool(self.text) and sent.isascii() and secrets.compare_digest(sent, self.text)
 
     def require(self, request: web.Request) -> None:
@@ -102,7 +107,7 @@ class PageToken:
 
     def _create(self) -> None:
         with suppress(OSError):  # Writing the file reports it.
-            os.makedirs(os.path.dirname(self.path), mode=0o700, exist_ok=True)
+            make_folders(os.path.dirname(os.path.abspath(self.path)))
         try:
             write_key_file(self.path, f"{secrets.token_hex(16)}\n", secret=True, overwrite=False)
         except KeyFileError as error:

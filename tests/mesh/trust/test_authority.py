@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from covey.errors import OptionError
 from covey.mesh.peer import Timings
 from covey.mesh.trust.authority import AuthorityTrust
-from covey.security.key_file import STATE_VARIABLE
 from covey.security.member_files import system_store
 from covey.security.trust.authority import MEMBERSHIP_FILE, Authority, remember_authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from covey.security.trust.membership import MEMBERSHIP_TITLE
 from covey.security.trust.signing import enarmor
+from covey.system.own_folders import STATE_VARIABLE
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 

@@ -6,16 +6,18 @@ import asyncio
 import contextlib
 import os
 import socket
+import sys
 import time
 
 import pytest
 
 from covey.errors import CoveyError, ProtocolError, ResourceError
-from covey.security.member_files import config_folder, make_folder, secret_path, seeds_of, stored_modes
+from covey.security.member_files import make_folder, secret_path, seeds_of, stored_modes
 from covey.security.passphrase import Cost
 from covey.security.secret import Secret, Successor
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
+from covey.system.own_folders import config_folder
 from covey.tools.commands import invite
 from covey.tools.main import run
 from covey.tools.pairing import exchange
@@ -203,7 +205,10 @@ async def test_a_membership_is_replaced_only_on_request(pair, tmp_path, stored, 
     before = first.read_text()
     assert isinstance(await join(offered, THEIRS), AlreadyMember)
     assert (stored_modes("lab"), first.read_text()) == ((stored,), before)
+    inode = first.stat().st_ino
     joined = await join(offered, THEIRS, replace=True)
+    if stored == offered == "secret" and sys.platform != "win32":
+        assert first.stat().st_ino == inode  # A container may mount this file.
     assert (stored_modes("lab"), (tmp_path / joined.former).read_text()) == ((offered,), before)
     if offered == "authority":
         assert Authority(first.parent).name == "cellar"

@@ -50,6 +50,9 @@ async def test_each_endpoint_needs_the_token(client, token, path):
     assert await status_of(client, path, params={"token": token.text}) == 200
     for scheme, status in (("Bearer ", 200), ("", 200), ("Basic ", 401)):
         assert await status_of(client, path, headers={"Authorization": scheme + token.text}) == status
+    of_a_proxy = {"Authorization": "Bearer 0123456789abcdef"}
+    assert await status_of(client, path, headers=of_a_proxy) == 401
+    assert await status_of(client, path, headers=of_a_proxy, params={"token": token.text}) == 200
 
 
 def test_it_survives_a_restart(token, file):
