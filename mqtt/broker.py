@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -253,10 +253,13 @@ class Broker:
         *,
         encoding: EncodingName,
         timeout: float,
+        tags: Sequence[str] = (),
     ) -> AnswerStream[Any] | ClientAnswer:
         """Return the answer or the items of a call with encoded properties. It starts when they are read."""
         self.gate.check_message(guest, Batch(f"{CALL}{service}/", [data], properties=properties))
-        return self.exchange.services.stream(service, data, encoding, call_properties(properties), timeout)
+        return self.exchange.services.stream(
+            service, data, encoding, call_properties(properties), timeout, tags
+        )
 
     @asynccontextmanager
     async def while_admitted(self, guest: Guest) -> AsyncIterator[None]:

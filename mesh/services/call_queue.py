@@ -1,4 +1,4 @@
-"""The calls and streams of one service that wait at their caller for a provider."""
+"""The calls and streams that wait at their caller for a provider of one service, with the same tags."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from .messages import MAX_TIMEOUT, MAX_WAITING, Answer
 from .open_call import Candidate, NotStarted, OpenCall
 from .overload import is_late
 from .scheduler import REVIEW_INTERVAL, Scheduler, SchedulerHost
+from .tags import NO_TAGS, Tags
 
 _MADE_AT = attrgetter("made_at")
 _ANSWERING_TIME = 3
@@ -28,6 +29,7 @@ class AwaitedCall(OpenCall):
 
     Attributes:
         deadline: the loop time at which it times out.
+        tags: those that its provider must have.
         is_queued: whether it is in a `CallQueue`.
         started_at: the loop time at which its provider reported its start, if it has.
     """
@@ -36,6 +38,7 @@ class AwaitedCall(OpenCall):
     data: bytes
     encoding: int
     deadline: float
+    tags: Tags = NO_TAGS
     is_queued: bool = False
     started_at: float = -inf
     outcome: Answer | Exception | None = None
@@ -62,7 +65,7 @@ class AwaitedCall(OpenCall):
 
 
 class CallQueue:
-    """The backlog of `Node.call` and `Node.stream`, oldest first. It closes when its service has no provider left."""
+    """The backlog of `Node.call` and `Node.stream`, oldest first. It closes when it has no provider left."""
 
     may_overfill = True
 
@@ -70,10 +73,11 @@ class CallQueue:
         self,
         caller: SchedulerHost,
         service: str,
+        tags: Tags,
         send: Callable[[AwaitedCall, float], None],
         on_close: Callable[[], object],
     ) -> None:
-        self.scheduler = Scheduler(caller, service, self)
+        self.scheduler = Scheduler(caller, service, tags, self)
         self.longest_timeout = 0.0
         self._send = send
         self._congested = caller.sender.congested

@@ -13,6 +13,7 @@ from ..trust_mode import Trust
 from .job_queue import JobQueue
 from .job_state import Job, Worker
 from .scheduler import Scheduler
+from .tags import Tags
 from .targets import name_of
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ class WorkerPool:
         self,
         services: ServiceDispatcher,
         service: str,
+        tags: Tags,
         queue: JobQueue,
         *,
         authority: Trust | None,
@@ -63,7 +65,7 @@ class WorkerPool:
         self._send = send
         self._warn_at: float | None = None
         """The loop time at which the lack of workers is logged; None while there are some."""
-        self.scheduler = Scheduler(self._caller, service, self)
+        self.scheduler = Scheduler(self._caller, service, tags, self)
         self.workers: ValuesView[Worker] = self.scheduler.candidates.values()
 
     # -- for the scheduler
@@ -105,7 +107,10 @@ class WorkerPool:
             self._warn_at = now + _WARN_AFTER  # One of the peers that are still expected may be a worker.
             return
         self._warn_at = inf
-        if self._service in self._provider.names:
+        if any(self._caller.candidates(self._service)):
+            reason = self._caller.why_no_provider(self._service, self.scheduler.tags)
+            _log.warning("%s; its jobs are waiting for one", reason)
+        elif self._service in self._provider.names:
             text = "only this node offers the service %r, and does not call itself; its jobs wait for another"
             _log.warning(text, self._service)
         else:

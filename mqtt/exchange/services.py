@@ -11,7 +11,7 @@ import asyncio
 import os
 import random
 import time
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
@@ -27,6 +27,7 @@ from covey.errors import (
     original_text,
 )
 from covey.mesh.services.messages import MAX_SERVICES
+from covey.mesh.services.tags import missing_tags_text
 from covey.mesh.values.codec import EncodingName, decode_value, encode_value
 from covey.mesh.values.json_values import exact_payload, typed_value_payload
 from covey.util import timers
@@ -122,7 +123,10 @@ class ClientAnswer:
 
 def for_client(error: Exception) -> Exception:
     """Return an error as a client may see it. The broker's `NoService` may name a service that is not the client's."""
-    return NoService(error.service) if isinstance(error, NoService) else error
+    if not isinstance(error, NoService):
+        return error
+    reason = missing_tags_text(error.service, error.missing_tags) if error.missing_tags else ""
+    return NoService(error.service, reason=reason)
 
 
 class Services:
@@ -230,12 +234,20 @@ class Services:
             raise ProviderGone("the broker stopped before the call had finished", service) from None
 
     def stream(
-        self, service: str, data: bytes, encoding: EncodingName, properties: Mapping[str, str], timeout: float
+        self,
+        service: str,
+        data: bytes,
+        encoding: EncodingName,
+        properties: Mapping[str, str],
+        timeout: float,
+        tags: Sequence[str],
     ) -> AnswerStream[Any] | ClientAnswer:
         """Call a client of this broker, or a member of the mesh, which may stream."""
-        if self._has_only_clients(service):
+        if not tags and self._has_only_clients(service):
             return ClientAnswer(partial(self._ask, service, data, properties, timeout))
-        return self._node.stream(service, data, encoding=encoding, properties=properties, timeout=timeout)
+        return self._node.stream(
+            service, data, tags=tags, encoding=encoding, properties=properties, timeout=timeout
+        )
 
     async def _call(self, request: Batch) -> Any:
         """Like `stream`, for an MQTT client. It can get only one answer, so a service that streams refuses it."""

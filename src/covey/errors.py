@@ -289,10 +289,13 @@ class NoRoute(CoveyError):
 
 
 class NoService(NoRoute):
-    """No node offers a service of this name, or the requested peer does not.
+    """No node offers a service of this name, or the requested peer does not, or no provider has the requested tags.
 
     The message names a similar service, if there is one that this node may call.
     """
+
+    missing_tags: frozenset[str] = frozenset()
+    """The requested tags, if the service has providers but none has all of them."""
 
     def __init__(self, service: str, peer: str = "", *, reason: str = "") -> None:
         default = f"{peer} offers no service {service!r}" if peer else f"nobody offers a service {service!r}"

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     "tags",
     multiple=True,
     metavar="TAG",
-    help="With --all: call the nodes with this tag; one that lacks the service is a failure. Repeatable.",
+    help="Call only nodes with this tag; repeatable. With --all, one that lacks the service is a failure.",
 )
 @click.option(
     "--timeout",
@@ -83,8 +83,6 @@ def command(
     is in `data`, or in `data_base64` if it is not UTF-8; numbers, lists and dicts are also in `value`. The exit status
     is 1 if a call failed; standard error says why.
     """
-    if tags and not calls_all:
-        raise click.UsageError("--tag needs --all")
     if calls_all and peer is not None:
         raise click.UsageError("use either --all or --peer")
     if click.get_current_context().get_parameter_source("timeout") is ParameterSource.DEFAULT:
@@ -94,7 +92,7 @@ def command(
     async def call() -> int:
         status = 0
         async with node:
-            target = Target(node, service, peer, wait)
+            target = Target(node, service, peer, wait, () if calls_all else tags)
             try:
                 await target.find()
             except NoRoute as error:
@@ -117,11 +115,14 @@ def command(
 class Target:
     """The provider that --peer names, also after it has restarted with a new uuid; without a name, any provider."""
 
-    def __init__(self, node: Node, service: str, name: str | None, wait: float) -> None:
+    def __init__(
+        self, node: Node, service: str, name: str | None, wait: float, tags: Sequence[str] = ()
+    ) -> None:
         self._node = node
         self._service = service
         self._name = name
         self._wait = wait
+        self._tags = tags
         self._uuid: UUID | None = None
         self._has_failed = False
 
@@ -131,7 +132,7 @@ class Target:
         Raises:
             NoRoute: the named peer was not found.
         """
-        self._uuid = await find_provider(self._node, self._service, self._name, self._wait)
+        self._uuid = await find_provider(self._node, self._service, self._name, self._wait, self._tags)
 
     async def call(
         self,
@@ -152,7 +153,15 @@ class Target:
                     report_failure(self._service, error, original_text(error), as_json=as_json)
                     return False
         has_succeeded = await call_once(
-            self._node, self._service, data, self._uuid, timeout, encoding, properties, as_json=as_json
+            self._node,
+            self._service,
+            data,
+            self._uuid,
+            timeout,
+            encoding,
+            properties,
+            self._tags,
+            as_json=as_json,
         )
         self._has_failed = not has_succeeded
         return has_succeeded
@@ -161,7 +170,9 @@ class Target:
         return any(peer.uuid == self._uuid for peer in self._node.peers())
 
 
-async def find_provider(node: Node, service: str, peer: str | None, wait: float) -> UUID | None:
+async def find_provider(
+    node: Node, service: str, peer: str | None, wait: float, tags: Sequence[str] = ()
+) -> UUID | None:
     """Wait for a provider of the service; return the chosen peer, or None for any provider.
 
     Raises:
@@ -170,7 +181,7 @@ async def find_provider(node: Node, service: str, peer: str | None, wait: float)
     if peer is not None:
         return (await find_peer(node, peer, service, wait)).uuid
     with suppress(TimeoutError):
-        await node.wait_for_service(service, timeout=wait)
+        await node.wait_for_service(service, tags=tags, timeout=wait)
     return None
 
 
@@ -182,13 +193,14 @@ async def call_once(
     timeout: float,
     encoding: EncodingName | None = None,
     properties: dict[str, str] | None = None,
+    tags: Sequence[str] = (),
     *,
     as_json: bool,
 ) -> bool:
     """Call once, print the answer or the items and any error, and return whether the call has succeeded."""
     try:
         async with node.stream(
-            service, data, peer=peer, timeout=timeout, encoding=encoding, properties=properties
+            service, data, peer=peer, tags=tags, timeout=timeout, encoding=encoding, properties=properties
         ) as items:
             async for first in items:
                 if items.is_streamed:

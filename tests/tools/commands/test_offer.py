@@ -34,7 +34,6 @@ from tests.tools.cli import covey_command, covey_environment, run_covey
         ("find web --follow --count 2", "--follow always reports JSON"),
         ("find --follow -- no-such-program -1", "'no-such-program' was not found"),
         ("find web --follow -- no-such-program -1", "'no-such-program' was not found"),
-        ("call uptime --tag gpu", "--tag needs --all"),
         ("agent --offer postgres", "NAME=PORT"),
         ("agent --offer web=70000", "from 1 to 65535"),
         ("agent --dns-domain lab.internal", "needs --dns"),

@@ -1,0 +1,104 @@
+"""Decides which providers have the tags that a call asks for.
+
+A node's tags are its groups. The tags of an agent also apply to the other providers on its machine, such as
+`covey serve`. With certificates, those must use the agent's key, because the tags were granted to that member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, TypeAlias
+
+from covey.system.interface_lookup import is_local_address
+from covey.transports.authentication import without_port
+
+from ..config import as_tags, checked_group
+from ..headers import HEADER_HOST
+from ..members.interface import Members
+from ..peer import Peer
+from ..trust_mode import Trust
+
+Tags: TypeAlias = frozenset[str]
+NO_TAGS: Final[Tags] = frozenset()
+
+
+def checked_tags(given: str | Iterable[str]) -> Tags:
+    """Return the argument `tags` of a call. Raises OptionError if one is invalid."""
+    return frozenset(map(checked_group, as_tags(given)))
+
+
+def describe_tags(tags: Tags) -> str:
+    """Return tags as the object of a sentence, such as "the tags 'arm' and 'gpu'"."""
+    noun = "the tag" if len(tags) == 1 else "the tags"
+    return f"{noun} {' and '.join(map(repr, sorted(tags)))}"
+
+
+def missing_tags_text(service: str, tags: Tags) -> str:
+    """Return why a call fails although its service has providers. The text names no node."""
+    return f"no provider of the service {service!r} has {describe_tags(tags)}"
+
+
+def has_own_tags(peer: Peer, tags: Tags, authority: Trust | None) -> bool:
+    """Whether a peer is in all of these groups, and may claim them as tags. Permission to listen is not enough."""
+    if not tags <= peer.groups:
+        return False
+    if authority is None:
+        return True
+    permissions = authority.permissions_of(peer.public_key or b"")
+    return all(permissions.may_shout_to(tag) for tag in tags)
+
+
+def inherits_tags(provider: Peer, agent: Peer, authority: Trust | None) -> bool:
+    """Whether `agent` is the agent of the provider's machine."""
+    if HEADER_HOST not in agent.headers or not _can_inherit(provider):
+        return False
+    if authority is not None and provider.public_key != agent.public_key:
+        return False
+    return not agent.relay and host_of(provider) == host_of(agent)
+
+
+def _can_inherit(provider: Peer) -> bool:
+    # Relayed peers in different networks may have the same private address.
+    return HEADER_HOST not in provider.headers and not provider.relay
+
+
+def host_of(peer: Peer) -> str:
+    """Return a peer's endpoint without its port."""
+    return peer.endpoint.rpartition(":")[0]
+
+
+class TagFilter:
+    """Applies these rules to the current members of a node's mesh.
+
+    Args:
+        authority: the trust mode, if members have certificates with permissions.
+    """
+
+    def __init__(self, members: Members, authority: Trust | None) -> None:
+        self._members = members
+        self._authority = authority
+
+    def admits(self, provider: Peer, tags: Tags) -> bool:
+        """Whether a provider has all of the tags, by itself or through the agent of its machine."""
+        authority = self._authority
+        if has_own_tags(provider, tags, authority) or self._has_from_this_node(provider, tags):
+            return True
+        return any(inherits_tags(provider, agent, authority) for agent in self.owners(tags))
+
+    def owners(self, tags: Tags) -> list[Peer]:
+        """Return the peers that have all of the tags by themselves."""
+        return [peer for peer in self._members.peers() if has_own_tags(peer, tags, self._authority)]
+
+    def _has_from_this_node(self, provider: Peer, tags: Tags) -> bool:
+        """Whether the tags of this node apply. An agent calls for its HTTP clients, and is not its own peer."""
+        config = self._members.config
+        if not tags.issubset(self._members.groups):
+            return False
+        if provider.uuid == config.uuid:
+            return True  # This node offers the service for an MQTT client.
+        if HEADER_HOST not in config.headers or not _can_inherit(provider):
+            return False
+        if self._authority is not None and provider.public_key != self._authority.keys.public_bytes:
+            return False
+        scheme, _, address = provider.endpoint.partition("://")
+        return scheme == "tcp" and is_local_address(without_port(address))
