@@ -41,7 +41,7 @@ def is_normal_end(error: BaseException | None) -> bool:
         return False
     if isinstance(error, SystemExit) and not isinstance(error, KeyboardInterrupt):
         return error.code in (None, 0) and not _comes_from_handler(error)
-    return error is None
+    return error is None or isinstance(error, GeneratorExit)  # The consumer of a generator may stop early.
 
 
 def _comes_from_handler(error: BaseException) -> bool:

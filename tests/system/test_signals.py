@@ -34,6 +34,7 @@ async def test_a_closing_terminal_does_not_cancel_the_cleanup(first):
     [
         (None, True),
         (SystemExit(), True),
+        (GeneratorExit(), True),
         (SystemExit(1), False),
         (KeyboardInterrupt(), False),
         (OSError(), False),

@@ -12,7 +12,7 @@ import msgspec
 from covey.errors import OptionError, PermissionDenied, UsageError
 from covey.mesh.catalog.instance import checked_tags
 from covey.mesh.catalog.offer import OfferSettings, offer_settings, require_permission
-from covey.mesh.catalog.wire import MAX_REASON, PREFIX
+from covey.mesh.catalog.wire import MAX_REASON, PREFIX, printable_reason
 from covey.mesh.config import checked_service
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.tools.input import found_program
@@ -122,16 +122,16 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
                 raise OptionError("name", "this name is reserved for ports; write [offer.NAME] instead")
             require_permission(permissions, checked_service(name))
             programs[name] = found_program(msgspec.convert(program, tuple[str, ...]))
-    return AgentConfig(tags, offers, programs, _maintenance(sections.get("maintenance")))
+    return AgentConfig(tags, offers, programs, _maintenance(sections.get("maintenance", "")))
 
 
-def _maintenance(reason: str | None) -> str:
-    if reason is None:
-        return ""
-    if not (reason.strip() and reason.isprintable() and len(reason) <= MAX_REASON):
+def _maintenance(text: str) -> str:
+    """Return the reason for maintenance. An empty one, as a template leaves it, means that there is none."""
+    reason = text.strip()
+    if len(reason.splitlines()) > 1 or len(reason) > MAX_REASON:
         advice = f"give a reason in one line of up to {MAX_REASON} characters, or remove this line"
         raise _Invalid(("maintenance",), advice)
-    return reason
+    return printable_reason(reason)
 
 
 def _offers(name: str, tables: object, permissions: Permissions) -> list[OfferSettings]:

@@ -65,7 +65,7 @@ def test_files_of_other_programs_are_told_to_be_toml(text):
         ("python =", '"port://web 8080 up" =', r"write \[offer.NAME\]"),
         ("python = [", 'x = "uptime"\npython = [', "serve.x: Expected `array`"),
         ("tags =", "maintenance = true\ntags =", 'write it like maintenance = "'),
-        ("tags =", 'maintenance = ""\ntags =', "maintenance: give a reason"),
+        ("tags =", 'maintenance = "a\\nb"\ntags =', "maintenance: give a reason"),
         ("tags =", f'maintenance = "{"x" * 201}"\ntags =', "up to 200 characters"),
         ("check =", 'maintenance = "disk"\ncheck =', "above the first"),
         ("python =", 'maintenance = "disk"\npython =', "above the first"),
@@ -87,6 +87,14 @@ def test_an_error_names_its_place_and_cause(old, new, reason):
 def test_what_the_certificate_forbids_is_an_error(permissions, key):
     with pytest.raises(ConfigError, match=f"^a.toml: {key}: "):
         parse_config("a.toml", VALID.encode(), permissions)
+
+
+@pytest.mark.parametrize(
+    ("written", "reason"),
+    [("", ""), (" ", ""), ("2\u00a0TB", "2 TB"), ("\U0001f468\u200d\U0001f527", "\U0001f468 \U0001f527")],
+)
+def test_a_reason_for_maintenance_may_be_any_line_and_an_empty_one_ends_it(written, reason):
+    assert parse_config("a.toml", f'maintenance = "{written}"'.encode()).maintenance == reason
 
 
 def test_a_name_may_have_several_ports():
