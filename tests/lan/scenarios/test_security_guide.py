@@ -97,7 +97,7 @@ class Story:
 async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tmp_path: Path) -> None:
     commands = _LINE.findall(GUIDE.read_text())
     counts = [len([1 for host, _ in commands if host == name]) for name in ("owner", "kitchen", "cellar")]
-    assert counts == [9, 7, 5]
+    assert counts == [9, 8, 5]
     network = lan(["owner", "kitchen", "cellar"])
     story = Story(tmp_path, {host.name: host for host in network.hosts})
     running: dict[str, Program] = {}
