@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from shlex import quote
 from typing import TYPE_CHECKING
 
-from covey.security.member_files import membership_advice, memberships
+from covey.discovery.seeds import seed_endpoint
+from covey.endpoint import parse_tcp
+from covey.security.member_files import SECRET_FILE, membership_advice, memberships
 from covey.security.own_secret import is_own_secret
 from covey.system.shell import shell_command
 
@@ -28,12 +31,30 @@ def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
         return membership_advice(mesh)  # --mesh was probably forgotten.
     invite = invite_command(mesh)
     if is_local:
-        remedy = f"pair accounts and services: run `{invite}`, and then `sudo covey join --system CODE`"
+        remedy = (
+            f"pair them: run `{invite}`, and the command that it prints in the other account; "
+            "for services and all accounts, run `sudo covey join --system CODE` instead"
+        )
     elif is_own:
         remedy = f"pair them: run `{invite}` there, and the command that it prints here"
     else:
-        remedy = f"add them: run `{invite}` here, and the command that it prints there"
+        remedy = (
+            f"add them: run `{invite}` here, and the command that it prints there, "
+            "with --replace if they are to leave a mesh of their own"
+        )
     return f"{membership_advice(mesh)}; otherwise, {remedy}" if others else remedy
+
+
+def seed_remedy(secret: Secret, mesh: str, seed: str) -> str:
+    """Return how a seed's machine gets this mesh's secret. A seed relays no invitation into another mesh."""
+    if is_own_secret(secret):
+        invite = invite_command(mesh, "--seed", seed.removeprefix("tcp://"))
+        return f"run `{invite}` on the seed's machine, and the command that it prints here"
+    host = parse_tcp(seed_endpoint(seed), for_bind=False).host
+    folder = f".config/covey/{mesh}"
+    store = f"umask 077 && mkdir -p {quote(folder)} && cat > {quote(f'{folder}/{SECRET_FILE}')}"
+    copy = f"{shell_command('ssh', host, store)} < {shell_command(secret.path or 'FILE')}"
+    return f"copy the secret to the account that runs the seed, and restart the seed: {copy}"
 
 
 def invite_command(mesh: str, *options: str) -> str:

@@ -24,6 +24,8 @@ class Flag:
     NO_ARP = 0x80
     SLAVE = 0x800
     MULTICAST = 0x1000
+    LOWER_UP = 0x10000
+    """The link has a carrier. Some Wi-Fi setups pass traffic in the state DORMANT, which never gets `RUNNING`."""
 
 
 class Hardware:
@@ -111,6 +113,11 @@ class Interface(Value, gc=False):
     def has(self, flag: int) -> bool:
         """Whether this bit of `Flag` is set."""
         return bool(self.flags & flag)
+
+    @property
+    def has_carrier(self) -> bool:
+        """Whether packets can pass: a cable is plugged in, Wi-Fi is associated, or it is the loopback."""
+        return self.has(Flag.RUNNING | Flag.LOWER_UP | Flag.LOOPBACK)
 
     @property
     def broadcast(self) -> str:

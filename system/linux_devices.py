@@ -13,7 +13,7 @@ from covey.util.values import Value
 from .interface_record import Hardware, Interface
 from .netlink import RTM_DELADDR, RTM_DELLINK, RTM_NEWADDR, RTM_NEWLINK, attributes, integer
 
-_LINK_HEAD = struct.Struct("=BxHiH6x")
+_LINK_HEAD = struct.Struct("=BxHiI4x")
 """Family, hardware type, interface index and flags (ifinfomsg)."""
 _ADDRESS_HEAD = struct.Struct("=BBBxI")
 """Family, prefix length, flags and interface index (ifaddrmsg)."""

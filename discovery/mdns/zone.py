@@ -487,7 +487,7 @@ def _links(rows: Sequence[Interface]) -> set[int]:
 
 def _running_links(rows: Sequence[Interface]) -> set[int]:
     """Return the indexes of the interfaces that have a carrier, or need none."""
-    return {row.index for row in rows if row.has(Flag.RUNNING) or row.has(Flag.LOOPBACK)}
+    return {row.index for row in rows if row.has_carrier}
 
 
 def _full_name(service: Service) -> str:

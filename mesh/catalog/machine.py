@@ -77,7 +77,7 @@ def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
     for candidate in current_candidates(pins):
         row = candidate.interface
         is_stated = is_pinned(row, pins)
-        has_link = row.has(Flag.UP) and row.has(Flag.RUNNING)
+        has_link = row.has(Flag.UP) and row.has_carrier
         has_address = row.address and not row.is_tentative
         if not (has_link and has_address and wire.host_address(row.address)):
             continue

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
 from covey.system.interface_lookup import interface_addresses, is_wireless
-from covey.system.interface_record import Flag, Hardware, Interface
+from covey.system.interface_record import Hardware, Interface
 
 from ..headers import HEADER_SILENCE, HEADER_WIFI, silence_text
 from ..peer import Timings
@@ -55,7 +55,7 @@ def _possibly_wireless() -> list[tuple[Interface, bool]]:
     found = []
     with suppress(OSError):  # The process has no free descriptors.
         for interface in interface_addresses():
-            is_running_ethernet = interface.hardware == Hardware.ETHERNET and interface.has(Flag.RUNNING)
+            is_running_ethernet = interface.hardware == Hardware.ETHERNET and interface.has_carrier
             if is_running_ethernet and (is_wifi := is_wireless(interface)) is not False:
                 found.append((interface, bool(is_wifi)))
     # IPv4 comes first, because temporary IPv6 addresses could fill the header.

@@ -1,4 +1,4 @@
-"""Inviting and joining through a seed, for machines that mDNS cannot reach."""
+"""Inviting and joining through a seed, for machines in different networks."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from covey.errors import ResourceError
 from covey.system.interface_lookup import interface_addresses
-from covey.system.interface_record import Flag, Interface
+from covey.system.interface_record import Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.util.logs import get_logger
 
@@ -66,9 +66,7 @@ class InterfaceTracker:
         """Return the best usable interface, with the current address if that is still assigned."""
         first = self._endpoint.interface
         address = self._endpoint.address
-        usable = [
-            row for row in interface_addresses() if row.family == first.family and row.has(Flag.RUNNING)
-        ]
+        usable = [row for row in interface_addresses() if row.family == first.family and row.has_carrier]
         same_name = [row for row in usable if row.name == first.name]
         if not address.interface:
             # A VPN that takes over the default route must not pull the socket off a working LAN.
