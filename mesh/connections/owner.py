@@ -21,10 +21,24 @@ if TYPE_CHECKING:
     from .listener import PeerListener
 
 
+class AnnouncementChecks(Protocol):
+    """What the node's security mode makes of announcements."""
+
+    def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
+        """Return an advertisement without the groups and services that its node may not use."""
+
+    def report_replay(self, source: str) -> None:
+        """Report a replayed announcement."""
+
+
 class Owner(Protocol):
     """The node around `Connections`. Most of its parts are created on first use, so only it knows which exist."""
 
     # -- parts
+
+    @property
+    def enforcer(self) -> AnnouncementChecks:
+        """The part that applies the node's security mode."""
 
     def new_announcer(self, listener: AnnouncementListener) -> Announcer:
         """Return the announcer for the node's security mode."""
@@ -58,13 +72,7 @@ class Owner(Protocol):
     def handle_connection_event(self, event: SocketEvent) -> None:
         """Handle an event of an outgoing connection in a protected mesh."""
 
-    def report_replay(self, source: str) -> None:
-        """Report a replayed announcement."""
-
     # -- questions
-
-    def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
-        """Return an advertisement without the groups and services that its node may not use."""
 
     def census_for(self, request: CensusRequest) -> Sequence[UUID] | None:
         """Return the nodes that a new one should find; None if this node cannot tell."""

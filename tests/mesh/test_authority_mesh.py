@@ -324,7 +324,7 @@ async def test_long_topics_are_cheap_to_check_and_not_cached(
         assert refused.reason == f"may not publish on {'temp/' + 'x' * 95 + '...'!r}"
         await cheat.publish("temp/kitchen", b"true")
         assert (await take(heard))[0].topic == "temp/kitchen"
-    authorization = a._runtime.authorization
+    authorization = a._runtime.enforcer.authorization
     assert authorization is not None
     assert max(len(topic) for _, topic in authorization.permissions._cache) < 1000
 

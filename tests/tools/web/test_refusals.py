@@ -36,7 +36,7 @@ async def test_pages_metrics_and_json_show_each_kind_of_refusal(loopback, kind):
         page = StatusPage(node, Status(node, "secret", ()), TcpAddress("127.0.0.1", 0))
         async with page as url, aiohttp.ClientSession(url, raise_for_status=True) as client:
             await client.get("/status.json")  # The page follows the events by then.
-            authorization = node._running.authorization
+            authorization = node._running.enforcer.authorization
             if isinstance(kind, Refusal):
                 reason = Rejection(kind, "cellar")
                 authorization.report_ignored_node(SOURCE, reason)
