@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+from functools import partial
 from unittest import mock
 
 import click
@@ -225,6 +226,47 @@ def test_a_confined_node_ignores_the_variables_for_servers(monkeypatch, argument
     found = settings_of(covey.Node(**arguments))
     assert (found["seeds"], found["gossip_connect"], found["etcd"]) == ((), (), None)
     assert settings_of(covey.Node(**arguments, seeds="127.0.0.9"))["seeds"] == ("tcp://127.0.0.9:5670",)
+
+
+@pytest.mark.parametrize(
+    "create", [covey.Node, covey.Node.from_environment, partial(covey.Node, trust="secret")]
+)
+@pytest.mark.parametrize(
+    ("variables", "arguments", "seeds"),
+    [
+        ({}, {}, None),
+        ({}, {"interface": "eth0"}, None),
+        ({}, {"interface": ["lo", "eth0"]}, None),
+        ({}, {"discover": "beacon"}, None),
+        ({"SEED": ""}, {}, None),
+        ({}, {"interface": "lo"}, ()),
+        ({}, {"interface": ["127.0.0.1", "::1"]}, ()),
+        ({"INTERFACE": "lo"}, {}, ()),
+        ({}, {"seeds": []}, ()),
+        ({}, {"interface": "lo", "seeds": "127.0.0.9"}, ("tcp://127.0.0.9:5670",)),
+        ({"SEED": "127.0.0.9"}, {}, ("tcp://127.0.0.9:5670",)),
+    ],
+)
+def test_stored_seeds_yield_to_given_ones_and_to_the_loopback(
+    monkeypatch, create, variables, arguments, seeds
+):
+    set_variables(monkeypatch, variables)
+    config = create(mesh="lab", **arguments)._config
+    assert config.uses_stored_seeds == (seeds is None)
+    assert config.discover.seeds == (IN_LAB["seeds"] if seeds is None else seeds)
+
+
+@pytest.mark.parametrize("mesh", ["lab", "other"])
+@pytest.mark.parametrize(
+    ("words", "uses_them"), [("", True), ("--interface lo", False), ("--seed 127.0.0.9", False)]
+)
+def test_a_command_follows_stored_seeds_like_a_node(mesh, words, uses_them):
+    assert command("--mesh", mesh, *words.split())._config.uses_stored_seeds == uses_them
+
+
+def test_a_node_creates_no_secret_before_it_is_entered(monkeypatch):
+    monkeypatch.delattr(covey.Secret, "generate")
+    assert "protected" in repr(covey.Node())
 
 
 @pytest.mark.parametrize("create", [covey.Node, covey.Node.from_environment])
