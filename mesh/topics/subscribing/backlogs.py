@@ -1,4 +1,4 @@
-"""How far programs are behind in reading their subscriptions, for traffic reports.
+"""Which subscriptions programs have, and how far they are behind in reading them, for traffic reports.
 
 Only a subscriber knows that. It says so in its node's counters, which costs nothing while nobody watches.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from heapq import nlargest
+from heapq import nlargest, nsmallest
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import OptionError
@@ -22,6 +22,20 @@ _MIN_AGE = 0.5
 """Seconds below which a backlog is not reported, as for the delay of the network."""
 _MAX_BACKLOGS = 16
 """The backlogs that are reported for one node. A watch compares each with the topics that the node reads."""
+_MAX_PATTERNS = 100
+_MAX_PATTERN_LENGTH = 200
+"""The patterns that are reported for one node, and the characters of each. They are sent each second."""
+
+
+def patterns_of(subscriptions: Iterable[Inbox[Any]]) -> list[str]:
+    """Return the patterns of the subscriptions that get live messages."""
+    patterns = (one.matcher.text for one in subscriptions if not (one.is_watch or one.is_snapshot))
+    return reported_patterns(patterns)
+
+
+def reported_patterns(patterns: Iterable[str]) -> list[str]:
+    """Return patterns in order, within the limits of a report."""
+    return nsmallest(_MAX_PATTERNS, {pattern[:_MAX_PATTERN_LENGTH] for pattern in patterns})
 
 
 def backlogs_of(subscriptions: Iterable[Inbox[Any]]) -> list[Backlog]:
