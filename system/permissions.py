@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import stat
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
+from functools import lru_cache
 
 from covey.errors import KeyFileError
 from covey.util.logs import get_logger
@@ -91,11 +93,14 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
         else:
             remedy = _copy_advice(name)
         raise KeyFileError(name, f"other users can read this secret; {remedy}")
-    if not is_read_only and not stat.S_ISFIFO(status.st_mode):
-        for folder, reason in _writable_parents(name):
-            _log.warning(
-                "%s: other users can replace this secret: %s %s", name, shell_command(folder), reason
-            )
+    has_folder = not is_read_only and not stat.S_ISFIFO(status.st_mode)
+    if has_folder and (reason := _why_replaceable(name)):
+        _warn_once_of_folders(name, reason)
+
+
+@lru_cache
+def _warn_once_of_folders(name: str, reason: str) -> None:
+    _log.warning("%s: other users can replace this secret: %s", name, reason)
 
 
 def _take_back_from_group(name: str, status: os.stat_result, descriptor: int) -> bool:
@@ -154,15 +159,29 @@ def why_writable_by_others(path: str, *, folders: bool = True) -> str:
         )
     if _is_writable_by_others(status):
         return f"other users can change it; fix it with: {shell_command('chmod', 'go-w', path)}"
-    if folders:
-        for folder, reason in _writable_parents(path):
-            return f"other users can replace it: {shell_command(folder)} {reason}"
+    if folders and (reason := _why_replaceable(path)):
+        return f"other users can replace it: {reason}"
     return ""
 
 
-def _writable_parents(name: str) -> list[tuple[str, str]]:
-    """Return the parent folders in which other users can replace files, the nearest first, and how to fix that."""
-    found: dict[str, str] = {}
+def _why_replaceable(name: str) -> str:
+    """Name the parent folders in which other users can replace files, and how to fix that; empty if there are none."""
+    reasons = []
+    writable = []
+    for folder in dict.fromkeys(_parents(name)):
+        status = os.stat(folder)
+        if not is_trusted(status.st_uid):
+            reasons.append(f"{shell_command(folder)} belongs to {_user(status.st_uid)}")
+        elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:
+            writable.append(folder)
+    if writable:
+        command = shell_command("chmod", "go-w", *writable)
+        reasons.append(f"{shell_command(writable[0])} can be written by other users; fix it with: {command}")
+    return ", and ".join(reasons)
+
+
+def _parents(name: str) -> Iterator[str]:
+    """Yield the folders above a file and above the target of its links, the nearest first, up to a read-only one."""
     home = os.path.expanduser("~")
     for path in (os.path.abspath(name), os.path.realpath(name)):
         # Folders above the home folder are trusted: otherwise nothing would be safe, and their owners differ by system.
@@ -171,13 +190,7 @@ def _writable_parents(name: str) -> list[tuple[str, str]]:
             if folder == path or _is_read_only(folder):
                 break
             path = folder
-            status = os.stat(folder)
-            if not is_trusted(status.st_uid):
-                found[path] = f"belongs to {_user(status.st_uid)}"
-            elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:
-                command = shell_command("chmod", "go-w", path)
-                found[path] = f"can be written by other users; fix it with: {command}"
-    return list(found.items())
+            yield folder
 
 
 def _is_read_only(path: str) -> bool:

@@ -58,13 +58,14 @@ def test_a_run_under_a_sudo_that_keeps_home_leaves_everything_to_the_user(machin
 
 
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
-def test_files_stay_usable_after_kubernetes_has_applied_fs_group(machine, use):
+def test_files_stay_usable_after_kubernetes_has_applied_fs_group(machine, caplog, use):
     with machine.user(ADA):
         first = use()
     for _restart in range(2):
         apply_fs_group(machine.folder / "ada")
         with machine.user(ADA):
             assert use() == first
+    assert caplog.text.count("other users can replace") <= 1
 
 
 @pytest.mark.parametrize(
