@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
+
+from covey.system.file_watch import FileWatch
 
 from .authenticators import CertificateDirectory
 
@@ -14,50 +15,54 @@ if TYPE_CHECKING:
     from .pipe import Pipe
 
 _INTERVAL = 1.0
-"""Seconds between checks. A key must be missing in two, because a tool may be rewriting its file, and a client that is
-refused when it reconnects may give up for good."""
+"""Seconds between looks at a directory, and for which a change must last. A tool may be rewriting a file, and a client
+that is refused when it reconnects may give up for good."""
 _REASON = "its key was removed"
 
 
 class KeyWatch:
-    """Checks the directories for as long as a socket has peers that they have admitted."""
+    """Watches the directories for as long as a socket has peers that they have admitted."""
 
     def __init__(self, spawn: Spawner, disconnect: Callable[[Pipe, str], None]) -> None:
         self._spawn = spawn
         self._disconnect = disconnect
-        self._admitted: dict[Pipe, CertificateDirectory] = {}
-        self._is_running = False
+        self._admitted: dict[CertificateDirectory, list[Pipe]] = {}
 
     def add(self, pipe: Pipe, authenticator: object) -> None:
         """Watch the key of a peer whose handshake is complete, if a directory has admitted it."""
         if not isinstance(authenticator, CertificateDirectory) or not authenticator._lists(_user_id(pipe)):
             return
-        self._admitted[pipe] = authenticator
-        if not self._is_running:
-            self._is_running = True
-            self._spawn(self._run(), "the certificate directory")
+        if authenticator not in self._admitted:
+            self._spawn(self._follow(authenticator), "the certificate directory")
+        others = [other for other in self._connected(authenticator) if other is not pipe]
+        self._admitted[authenticator] = [*others, pipe]
 
-    async def _run(self) -> None:
-        missing: set[Pipe] = set()
+    def _connected(self, directory: CertificateDirectory) -> list[Pipe]:
+        return [pipe for pipe in self._admitted.get(directory, ()) if pipe.link is not None]
+
+    async def _follow(self, directory: CertificateDirectory) -> None:
+        def has_peers() -> bool:
+            return bool(self._connected(directory))
+
         try:
-            while self._admitted:
-                await asyncio.sleep(_INTERVAL)
-                missed_before = missing
-                missing = await self._unlisted()
-                for pipe in missing & missed_before:
-                    self._disconnect(pipe, _REASON)
+            with FileWatch(
+                [str(directory._path)], _INTERVAL, settle_time=_INTERVAL, state=has_peers
+            ) as watch:
+                await watch.wait()
+                watch.report_again()  # The first report does not wait for a file that is being written.
+                while has_peers():
+                    await watch.wait()
+                    if await directory._reload():
+                        self._disconnect_unlisted(directory)
+                    else:
+                        watch.report_again()
         finally:
-            self._is_running = False
+            del self._admitted[directory]
 
-    async def _unlisted(self) -> set[Pipe]:
-        """Return the connected peers whose keys are certainly not in their directories."""
-        readable = [directory for directory in set(self._admitted.values()) if await directory._reload()]
-        self._admitted = {pipe: found for pipe, found in self._admitted.items() if pipe.link is not None}
-        return {
-            pipe
-            for pipe, directory in self._admitted.items()
-            if directory in readable and not directory._lists(_user_id(pipe))
-        }
+    def _disconnect_unlisted(self, directory: CertificateDirectory) -> None:
+        for pipe in self._connected(directory):
+            if not directory._lists(_user_id(pipe)):
+                self._disconnect(pipe, _REASON)
 
 
 def _user_id(pipe: Pipe) -> str:

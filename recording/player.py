@@ -14,6 +14,7 @@ from covey.mesh.values.codec import Encoding, EncodingName
 from covey.util import timers
 from covey.util.escaping import printable
 from covey.util.logs import get_logger
+from covey.util.native import to_thread
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -141,7 +142,7 @@ class Player:
 
     async def first_topic(self) -> str | None:
         """Return the topic of the first message to play; None if there is no message."""
-        start, stop = await asyncio.to_thread(self._recording.span)
+        start, stop = await to_thread(self._recording.span)
         self.length = max(stop - start, 0) / 1e9
         self._start = start
         async for _, message in self._read():

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from typing import Any, Final
 
 from covey.util.forked import close_in_children
+from covey.util.native import native, to_thread
 from covey.util.unexpected import note
 
 from .acceptor import Acceptor
@@ -94,11 +95,12 @@ async def start_server(new_protocol: ProtocolFactory, host: str | Sequence[str] 
 
 async def resolve_local(host: str | Sequence[str] | None) -> LocalAddresses:
     """Return the addresses at which to listen for some names or addresses; the wildcards if `host` is None."""
-    loop = asyncio.get_running_loop()
     hosts = [host] if host is None or isinstance(host, str) else host
     found: LocalAddresses = {}
     for name in hosts:
-        rows = await loop.getaddrinfo(name or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        rows = await to_thread(
+            native("socket", "getaddrinfo"), name or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
         found |= {address: family for family, *_, address in rows}
     return found
 

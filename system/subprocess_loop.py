@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any, TypeVar
+
+from covey.util.native import in_thread
 
 T = TypeVar("T")
 
@@ -39,10 +41,7 @@ async def _in_new_loop(
         with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(work_until_cancelled())
 
-    # Slow programs must not occupy the threads of the default executor.
-    executor = ThreadPoolExecutor(1, thread_name_prefix="covey subprocess")
-    running = asyncio.wrap_future(executor.submit(run))
-    executor.shutdown(wait=False)
+    running: asyncio.Future[T] = in_thread(asyncio.get_running_loop(), run)
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:

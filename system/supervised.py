@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from covey.util.native import to_thread
+
 from .processes import kill, kill_group, running, start_detached
 
 _POLL_INTERVAL = 0.1
@@ -49,7 +51,7 @@ class Supervised:
 
     async def is_running(self) -> bool:
         """Whether any process of the group is left; a shell script ends before the server that it started."""
-        return self.process.returncode is None or await asyncio.to_thread(_has_members, self.process.pid)
+        return self.process.returncode is None or await to_thread(_has_members, self.process.pid)
 
     async def stop(self) -> int:
         """Send SIGTERM to the group, wait for all its members without a limit, and return the program's status."""

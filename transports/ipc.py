@@ -25,6 +25,7 @@ from covey.system.unix_sockets import (
     peer_process,
 )
 from covey.util import timers
+from covey.util.native import to_thread
 
 from .adoption import adopt
 from .transport import ListeningSocket, StreamOptions
@@ -67,7 +68,7 @@ class IpcTransport:
             return [_adopt(endpoint, options)]
         if path.startswith("@"):
             return [_listen(endpoint, path, options)]
-        return [await asyncio.to_thread(_listen, endpoint, path, options)]  # Files may be on a slow disk.
+        return [await to_thread(_listen, endpoint, path, options)]  # Files may be on a slow disk.
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         """Connect to the path."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 from collections.abc import Callable
 
 from covey.system.acceptor import Acceptor
+from covey.util.native import to_thread
 
 from .transport import ListeningSocket
 
@@ -35,4 +35,4 @@ class Listener:
         self._acceptor.stop()
         self._listening.sock.close()
         if self._listening.cleanup is not None:
-            await asyncio.to_thread(self._listening.cleanup)
+            await to_thread(self._listening.cleanup)

@@ -27,6 +27,7 @@ from covey.system.sockets import keep_alive
 from covey.transports.lookup import lookup, zoned_host
 from covey.util import timeouts, timers
 from covey.util.durations import check_duration
+from covey.util.native import to_thread
 from covey.util.values import Value
 
 from .wire import AUTHENTICATE, DEFAULT_TTL, MAX_RESPONSE_SIZE, decode_object
@@ -178,7 +179,7 @@ class Gateway:
         return timeouts.ETCD_REQUEST.at(self.round_trip or self._assumed_round_trip)
 
     async def __aenter__(self) -> Self:
-        context = await asyncio.to_thread(_load_client, self._store, tls=self.url.startswith("https:"))
+        context = await to_thread(_load_client, self._store, tls=self.url.startswith("https:"))
         import aiohttp
 
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=timeouts.ETCD_REQUEST.at(SLOW_ROUND_TRIP))

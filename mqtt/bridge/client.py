@@ -20,6 +20,7 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 from covey.system.descriptors import closing_on_error
 from covey.util import timers
 from covey.util.logs import get_logger
+from covey.util.native import to_thread
 
 from ..protocol.filters import contains_wildcard
 from ..protocol.packets import varint
@@ -199,7 +200,7 @@ class BrokerClient:
         Raises:
             OSError: the connection failed or ended.
         """
-        opening = asyncio.ensure_future(asyncio.to_thread(self._open))
+        opening = asyncio.ensure_future(to_thread(self._open))
         try:
             await asyncio.shield(opening)
             while True:
@@ -212,7 +213,7 @@ class BrokerClient:
             has_opened = opening.done() and not opening.cancelled() and opening.exception() is None
             if has_opened:
                 self._paho.disconnect()
-                await asyncio.to_thread(self._close)
+                await to_thread(self._close)
             else:
                 # `_open` closes a connection that succeeds too late. Retrieving its error keeps asyncio from logging
                 # it.

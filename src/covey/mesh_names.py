@@ -20,6 +20,7 @@ from covey.mesh.environment import current_test_network
 from covey.mesh.internal import event_loop_of
 from covey.mesh.node import Node
 from covey.mesh.sockets import SocketNames, run_in
+from covey.util.native import to_thread
 
 if TYPE_CHECKING:
     from covey.transports.names import BoundName, BoundSocket
@@ -124,7 +125,7 @@ def _failed(task: asyncio.Task[SocketNames]) -> bool:
 
 async def _start(running: Program, key: _Key) -> SocketNames:
     """Start a shared node, which leaves again when it is idle."""
-    node = await asyncio.to_thread(Node.from_environment)
+    node = await to_thread(Node.from_environment)
     entry = asyncio.current_task()
     await node.__aenter__()
     running.opened(node)

@@ -13,7 +13,6 @@ import pytest
 
 from covey.errors import OptionError
 from covey.mesh import Entered, Exited, Joined, Node, Offence, Refused, Shout
-from covey.mesh.trust.directory_watch import DirectoryWatch
 from covey.mesh.trust.pinned import PinnedTrust
 from covey.mesh.trust_mode import NO_LISTENER
 from covey.messaging import Dealer, Sub
@@ -175,33 +174,6 @@ def test_security_modes_are_mutually_exclusive(pins: Pins) -> None:
         Node("a", secret=Secret.generate(), trust=pins.member("a"))
     with pytest.raises(OptionError, match="got int"):
         Node("a", trust=5)  # type: ignore[arg-type]
-
-
-@pytest.mark.integration
-async def test_the_directory_watch_reports_every_kind_of_change(tmp_path: Path) -> None:
-    changed = asyncio.Event()
-    folder = tmp_path / "folder"
-    folder.mkdir()
-
-    async def soon() -> None:
-        async with asyncio.timeout(60):
-            await changed.wait()
-        changed.clear()
-
-    async with DirectoryWatch(str(folder), changed.set):
-        (folder / "a").write_text("1")
-        await soon()
-        (folder / "a").write_text("2")
-        await soon()
-        (folder / "a").rename(folder / "b")
-        await soon()
-        (folder / "b").unlink()
-        await soon()
-        folder.rmdir()
-        await soon()
-        folder.mkdir()
-        (folder / "c").write_text("3")
-        await soon()
 
 
 async def test_a_missing_directory_is_reported_once(pins: Pins, caplog: pytest.LogCaptureFixture) -> None:

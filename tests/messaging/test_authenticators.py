@@ -105,6 +105,7 @@ async def test_a_lack_of_descriptors_removes_no_key(tmp_path: Path, monkeypatch)
         before = list(pull._connections.pipes)
         files = Mock(side_effect=OSError(errno.EMFILE, "too many open files"))
         monkeypatch.setattr(directory, "_files", files)
+        await asyncio.to_thread((tmp_path / "other").mkdir)
         await until(lambda: files.call_count > 3)
         assert list(pull._connections.pipes) == before
 

@@ -15,7 +15,9 @@ from covey.mesh.services import DEFAULT_DRAIN
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.services.server import Call, Serving
 from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
+from covey.system.file_watch import FileWatch
 from covey.util.logs import get_logger
+from covey.util.native import to_thread
 from covey.util.unexpected import keep_running, stop_task
 
 from .config_file import MAX_FILE_SIZE, AgentConfig, parse_config
@@ -25,9 +27,7 @@ if TYPE_CHECKING:
 
 _log = get_logger(__name__)
 POLL_INTERVAL = 0.5
-"""Seconds between reads of the file. A change is applied once two reads agree, as an editor may still be writing."""
-_READS_PER_RETRY = 4
-"""After a failure, the file is applied again at one in this many reads. The cause may pass without an edit."""
+"""Seconds between looks at the file, and for which a change must last, as an editor may still be writing."""
 _FIRST_CHECK_WAIT = 2.0
 """Seconds for which a start or a reload waits for the first check of a port. That outlasts the default timeout."""
 
@@ -64,6 +64,7 @@ class Configured:
         self._programs: dict[str, tuple[str, ...]] = {}
         self._task: asyncio.Task[None] | None = None
         self._is_reload_requested = False
+        self._watch = FileWatch([] if file is None else [file], interval, settle_time=interval)
 
     async def __aenter__(self) -> Self:
         """Apply the configuration.
@@ -77,10 +78,10 @@ class Configured:
             await self._apply(AgentConfig())
             content = b""
         else:
-            content = await asyncio.to_thread(_read, file)
+            content = await to_thread(_read, file)
             await self._load(file, content)
         if file is not None or self._node.certificate_of() is not None:
-            watching = keep_running("the configuration", lambda: self._watch(content))
+            watching = keep_running("the configuration", lambda: self._follow(content))
             self._task = asyncio.create_task(watching, name="the configuration")
         return self
 
@@ -95,33 +96,35 @@ class Configured:
         await asyncio.gather(*(serving.__aexit__() for serving in self._servings.values()))
 
     def request_reload(self) -> None:
-        """Apply the file again at its next read, even if it has not changed."""
+        """Apply the file again soon, even if it has not changed."""
         self._is_reload_requested = True
+        self._watch.report_again()
 
-    async def _watch(self, content: bytes) -> None:
+    async def _follow(self, content: bytes) -> None:
         handled: bytes | str = content
-        previous = handled
         problem = ""
-        reads = 0
-        while True:
-            await asyncio.sleep(self._interval)
-            await self._restore()
-            if (file := self._file) is None:
-                continue
-            try:
-                current: bytes | str = await asyncio.to_thread(_read, file)
-            except ResourceError as error:
-                current = str(error)
-            # A rejected file becomes valid when a program is installed, or a new certificate permits more.
-            reads += 1
-            is_new = current != handled or self._is_reload_requested
-            is_retry_due = problem and reads % _READS_PER_RETRY == 0
-            needs_reload = is_new or is_retry_due
-            if needs_reload and current == previous:
-                handled = current
-                self._is_reload_requested = False
-                problem = await self._reload(file, current, "" if is_new else problem)
-            previous = current
+        has_certificate = self._node.certificate_of() is not None
+        with self._watch:
+            await self._watch.wait()
+            self._watch.report_again()  # The first report does not wait for a file that is being written.
+            while True:
+                has_changed = await self._watch.wait(self._interval if has_certificate else None)
+                await self._restore()
+                if not has_changed or (file := self._file) is None:
+                    continue
+                try:
+                    current: bytes | str = await to_thread(_read, file)
+                except ResourceError as error:
+                    current = str(error)
+                is_new = current != handled or self._is_reload_requested
+                if is_new or problem:
+                    handled = current
+                    self._is_reload_requested = False
+                    problem = await self._reload(file, current, "" if is_new else problem)
+                if (
+                    problem
+                ):  # The file becomes valid when a program is installed, or a certificate permits more.
+                    self._watch.report_again()
 
     async def _reload(self, file: str, content: bytes | str, known_problem: str) -> str:
         """Apply new content, or return why the file could not be loaded. A known problem is not logged again."""
@@ -143,7 +146,7 @@ class Configured:
         return UNRESTRICTED if certificate is None else certificate.permissions
 
     async def _load(self, file: str, content: bytes) -> None:
-        await self._apply(await asyncio.to_thread(parse_config, file, content, self._permissions))
+        await self._apply(await to_thread(parse_config, file, content, self._permissions))
 
     async def _restore(self) -> None:
         """Bring back the tags and services that a certificate had withdrawn, once a new one permits them."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import secrets
@@ -15,8 +14,10 @@ from covey.errors import KeyFileError
 from covey.security.key_file import read_key_file, write_key_file
 from covey.system.entries import make_folders
 from covey.system.file_names import file_name
+from covey.system.file_watch import FileWatch
 from covey.system.own_folders import STATE_VARIABLE, state_path
 from covey.util.logs import get_logger
+from covey.util.native import to_thread
 
 _log = get_logger(__name__)
 _POLL_INTERVAL = 1.0
@@ -46,7 +47,7 @@ class PageToken:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self._version: object = None
+        self._problem = ""
         self.text = self._load()
 
     def is_sent_with(self, request: web.Request) -> bool:
@@ -67,38 +68,31 @@ class PageToken:
 
     async def follow(self, on_replaced: Callable[[], None]) -> None:
         """Apply changes of the file, until cancelled."""
-        problem = ""
-        while True:
-            await asyncio.sleep(_POLL_INTERVAL)
-            former = self.text
-            try:
-                self.text = await asyncio.to_thread(self._reload)
-            except KeyFileError as error:
-                # The file may have been changed to lock somebody out, so the former token must not stay valid.
-                self.text = ""
-                if str(error) != problem:
-                    _log.warning("the status page refuses all requests: %s", error)
-                problem = str(error)
-                continue
-            problem = ""
-            if self.text != former:
-                on_replaced()
+        with FileWatch([self.path], _POLL_INTERVAL) as watch:
+            while True:
+                await watch.wait()
+                former = self.text
+                await self._reload()
+                if not self.text:
+                    watch.report_again()
+                elif self.text != former:
+                    on_replaced()
 
-    def _reload(self) -> str:
-        is_unchanged = self.text and self._file_version() == self._version
-        return self.text if is_unchanged else self._load()
-
-    def _file_version(self) -> object:
+    async def _reload(self) -> None:
         try:
-            status = os.stat(self.path)
-        except OSError:
-            return None
-        return status.st_ino, status.st_ctime_ns, status.st_mtime_ns, status.st_size
+            self.text = await to_thread(self._load)
+        except KeyFileError as error:
+            # The file may have been changed to lock somebody out, so the former token must not stay valid.
+            self.text = ""
+            if str(error) != self._problem:
+                _log.warning("the status page refuses all requests: %s", error)
+            self._problem = str(error)
+        else:
+            self._problem = ""
 
     def _load(self) -> str:
         if not os.path.exists(self.path):
             self._create()
-        self._version = self._file_version()
         text = read_key_file(self.path, secret=True).strip()
         if not _FORMAT.fullmatch(text):
             reason = "a token is one word of 16 to 256 letters and digits"

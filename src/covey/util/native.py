@@ -10,11 +10,15 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, ParamSpec, TypeVar
 
 from covey.errors import StateError
 
+P = ParamSpec("P")
+T = TypeVar("T")
 POLLIN: Final = 1
 POLLPRI: Final = 2
 POLLOUT: Final = 4
@@ -46,37 +50,43 @@ def native(module: str, name: str) -> Any:
     return getattr(import_module(module), name)
 
 
-def start_thread(target: Callable[[], object], name: str) -> None:
-    """Start a daemon thread. One of gevent's would run only while the thread that started it waits in gevent."""
+def start_thread(target: Callable[[], object], name: str, *, daemon: bool = True) -> None:
+    """Start a real thread. One of gevent's would run only while the thread that started it waits in gevent."""
     if is_patched():
         native("_thread", "start_new_thread")(target, ())
     else:
-        threading.Thread(target=target, name=name, daemon=True).start()
+        threading.Thread(target=target, name=name, daemon=daemon).start()
+
+
+async def to_thread(function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
+    """Like `asyncio.to_thread`, but in a thread of its own. A program's exit waits for that thread.
+
+    The loop's executor belongs to the program. Its queue may be minutes long, and it accepts no work once the main
+    thread has returned.
+    """
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    work = partial(copy_context().run, fulfil, future, partial(function, *arguments, **options))
+    try:
+        start_thread(work, "covey worker", daemon=False)
+    except RuntimeError:  # Python starts no thread in an exit hook, where nodes still save their files.
+        work()
+    return await future
 
 
 def in_thread(
     loop: asyncio.AbstractEventLoop, function: Callable[..., Any], *arguments: Any
 ) -> asyncio.Future[Any]:
-    """Call a function in a real thread, and return a future for its result."""
+    """Call a function in a daemon thread, and return a future for its result."""
     future = loop.create_future()
-
-    def finish(result: Any, error: Exception | None) -> None:
-        if future.cancelled():
-            return
-        if error is None:
-            future.set_result(result)
-        else:
-            future.set_exception(error)
-
-    def work() -> None:
-        result = None
-        failure = None
-        try:
-            result = function(*arguments)
-        except Exception as error:
-            failure = error
-        with suppress(RuntimeError):  # The loop may have closed in the meantime.
-            loop.call_soon_threadsafe(finish, result, failure)
-
-    start_thread(work, "covey worker")
+    start_thread(partial(fulfil, future, partial(function, *arguments)), "covey worker")
     return future
+
+
+def fulfil(future: asyncio.Future[T], function: Callable[[], T]) -> None:
+    """Call a function, and pass its outcome to a future. Any thread may call this."""
+    try:
+        resolve = partial(future.set_result, function())
+    except BaseException as error:
+        resolve = partial(future.set_exception, error)
+    with suppress(RuntimeError):  # The loop may have closed in the meantime.
+        future.get_loop().call_soon_threadsafe(lambda: future.cancelled() or resolve())

@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 from covey.util import unexpected
 
+from .files import simulated_file_threads
 from .hashes import hashes_by_number
 from .hosts import Host
 from .loop import BOOT_TIME, Loop
@@ -130,6 +131,7 @@ class World:
             _without_collections(),
             _without_chosen_interface(),
             simulated_system(self),
+            simulated_file_threads(self.loop),
             hashes_by_number(),
         ):
             try:
