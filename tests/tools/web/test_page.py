@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from covey.endpoint import TcpAddress
 from covey.mesh import Node
-from covey.mesh.events import Entered, Exited
+from covey.mesh.events import Entered, Evasive, Exited, Offered
 from covey.mesh.peer import Liveness, Peer
 from covey.security.secret import Secret
 from covey.tools.web.page_token import PageToken
@@ -531,3 +531,98 @@ async def test_a_subscriber_that_is_behind_is_slow(browser: Browser) -> None:
         await shows(page, "#troubles", "2 min behind")
         await page.run("document.querySelector('.trouble.slow').click()")
         await shows(page, "#detail", "latest=True")
+
+
+async def test_a_subscriber_that_blocks_is_slow_and_lists_its_subscriptions(browser: Browser) -> None:
+    logger = replace(peer("logger", 1), liveness=Liveness.EVASIVE)
+    node = WatchingNode([logger])
+    node._events = [Entered(logger), *[Evasive(logger)] * 3]
+    node.subscriptions = {logger.uuid: ("pump/presure", "<img src=x>")}
+    async with serve(node) as url:
+        page = await browser.open(f"{url}#events")
+        await shows(page, "#troubles", "blocks for seconds")
+        await page.run("document.querySelector('.trouble.slow').click()")
+        await shows(page, "#detail", "move that work to a thread")
+        assert "pump/presure, <img src=x>" in await text(page, "#detail")
+        assert [row.split(" ", 1)[1] for row in await page.run(ROWS)] == [
+            "busy logger 3 times",
+            "entered logger",
+        ]
+
+
+@pytest.mark.parametrize("loses", [False, True])
+async def test_wait_is_advised_only_against_losses(browser: Browser, loses: bool) -> None:
+    camera, screen = peer("camera", 1), peer("screen", 2)
+    peers = [camera, screen] if loses else [screen, camera]  # The last peer loses messages.
+    async with serve(WatchingNode(peers, [replace(published("t", camera, 1, screen), delay=20)])) as url:
+        page = await browser.open(url)
+        for view, row in (("topics", "t"), ("nodes", "screen")):
+            await page.run(f"location.hash = {view!r}")
+            await open_row(page, row)
+            await shows(page, "#detail", "latest=True")
+            assert ("wait=True" in await text(page, "#detail")) == loses
+
+
+async def test_a_text_is_shown_without_its_stream_and_with_its_line_ends(browser: Browser) -> None:
+    modem = peer()
+    async with serve(WatchingNode([modem], [published("reply", modem, "AT\t1\r\nOK\r\n")])) as url:
+        page = await browser.open(f"{url}#topics")
+        await shows(page, "tbody", "reply")
+        await page.run("document.querySelector('#pause').click()")
+        await open_row(page, "reply")
+        assert await text(page, "td.latest") == "AT ⇥ 1 ↵ OK"
+        assert await text(page, "#detail pre") == "AT\t1\nOK\n"
+
+
+async def test_maintenance_is_no_trouble(browser: Browser) -> None:
+    agent = replace(peer("db1-agent-7", 1), liveness=Liveness.EVASIVE)
+    node = WatchingNode([agent])
+    node._events = [Offered(agent, "port://db 5432 down")]
+    node.maintenance = {agent.uuid: "A new disk."}
+    async with serve(node) as url:
+        page = await browser.open(f"{url}#events")
+        await shows(page, "#verdict", "All 2 nodes are healthy")
+        assert (await text(page, "#note")).endswith("in maintenance: A new disk.")
+        await shows(page, "tbody", "in maintenance: A new disk.")
+
+
+async def test_the_focus_survives_changes_of_the_mesh(browser: Browser) -> None:
+    first, second = (replace(peer(name, at), liveness=Liveness.EVASIVE) for at, name in enumerate("ba", 1))
+    node = WatchingNode([first])
+    focused = "document.activeElement.innerText"
+    async with serve(node) as url:
+        page = await browser.open(url)
+        await page.until("Boolean(document.querySelector('.trouble'))")
+        await page.run("document.querySelector('.trouble').focus()")
+        node._peers = [first, second]
+        await page.until("document.querySelectorAll('.trouble').length == 2")
+        assert (await page.run(focused)).startswith("b")
+        await page.press("Enter")
+        node._peers = [second]
+        await shows(page, "#detail", "has left")
+        await page.press("Escape")
+        assert await page.run(focused) == "Map"
+
+
+async def test_a_panel_on_a_phone_stays_opaque_while_the_agent_is_away(browser: Browser) -> None:
+    opacity = """
+        (function of(one) { return one ? getComputedStyle(one).opacity * of(one.parentElement) : 1; })(
+            document.querySelector("#detail"))
+    """
+    async with serve(troubled_mesh()) as url:
+        page = await browser.open(f"{url}#nodes", 320)
+        await open_row(page, "keeper")
+    await shows(page, "#verdict", "does not answer")
+    assert await page.run(opacity) == 1
+
+
+async def test_a_sparkline_has_every_sample(browser: Browser) -> None:
+    heights = """
+        import("./table.js").then(({ lineThrough }) => {
+            const values = Array.from({ length: 120 }, (_, at) => 100 * (at % 2));
+            return lineThrough(values, { width: 100, height: 20 }).split("L").map((point) => point.split(" ")[1]);
+        })
+    """
+    async with serve(WatchingNode([peer()])) as url:
+        page = await browser.open(url)
+        assert await page.run(heights) == ["19.0", "1.0"] * 60

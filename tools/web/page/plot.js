@@ -2,7 +2,7 @@
 
 import { HISTORY } from "./mesh.js";
 import { lineThrough } from "./table.js";
-import { formatAge, formatNumber, make, makeSvg, sanitize, setText } from "./text.js";
+import { formatAge, formatNumber, make, makeSvg, sanitizeText, setText } from "./text.js";
 
 const WIDTH = 300, HEIGHT = 150, LEFT = 44, BOTTOM = 18, TOP = 6;
 const ELEMENTS = {
@@ -63,7 +63,7 @@ function plot(label) {
     const padding = (high - low) * .08 || Math.abs(high) * .01 || 1;
     high += padding;
     if (!next.fromZero) low -= padding;
-    line.setAttribute("d", lineThrough(next.values, { width: WIDTH - LEFT, height: HEIGHT - BOTTOM - 8, low, high, maxPoints: 400 }));
+    line.setAttribute("d", lineThrough(next.values, { width: WIDTH - LEFT, height: HEIGHT - BOTTOM - 8, low, high }));
     const digits = Math.min(6, Math.max(0, 1 - Math.floor(Math.log10(high - low))));
     const format = (value) => (Math.abs(value) >= 1e5 ? value.toExponential(1) : value.toFixed(digits));
     [high, (high + low) / 2, low].forEach((value, index) => setText(levels[index], format(value)));
@@ -135,7 +135,7 @@ export function topicPlot(mesh, topic) {
       }
     } else if (content.kind === "text") {
       newest = content;
-      box.replaceChildren(make("pre", { tabIndex: 0 }, sanitize(content.text)));
+      box.replaceChildren(make("pre", { tabIndex: 0 }, sanitizeText(content.text)));
     } else {
       if (!root.isConnected) box.replaceChildren(root);
       update();

@@ -7,15 +7,15 @@ const RESORT_INTERVAL = 5; // minimum seconds between changes of the row order
 const KEYS = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" };
 
 /** Return an SVG path through the known values; empty if there are fewer than two. */
-export function lineThrough(values, { width, height, low, high, maxPoints = 60 }) {
+export function lineThrough(values, { width, height, low, high }) {
   const known = values.filter((value) => !Number.isNaN(value));
   if (known.length < 2) return "";
   low ??= Math.min(...known);
   high ??= Math.max(...known);
-  const span = high - low, count = values.length, step = Math.max(1, Math.floor(count / maxPoints));
+  const span = high - low, count = values.length;
   const y = (value) => (span ? height - 1 - ((value - low) / span) * (height - 2) : height / 2);
   let path = "", isBroken = true;
-  for (let index = (count - 1) % step; index < count; index += step) {
+  for (let index = 0; index < count; index++) {
     if (Number.isNaN(values[index])) {
       isBroken = true;
       continue;

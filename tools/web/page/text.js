@@ -42,6 +42,12 @@ export const sanitize = (text) => text.replace(SHAPING_OR_INVISIBLE, (_, shaping
 /** Like `sanitize`, but also replace newlines and tabs. */
 export const sanitizeLine = (text) => sanitize(text).replace(/[\n\t]/g, "\ufffd") || "(no name)";
 
+/** Like `sanitize`, for a published text, in which line ends of any system are ordinary. */
+export const sanitizeText = (text) => sanitize(text.replace(/\r\n?/g, "\n"));
+
+/** Return a published text on one line, with symbols for its tabs and its inner line ends. */
+export const sanitizeValue = (text) => sanitizeText(text).replace(/\n+$/, "").replaceAll("\n", " ↵ ").replaceAll("\t", " ⇥ ");
+
 export function formatShort(number) {
   if (number >= 99.5) return Math.round(number).toLocaleString("en");
   return number.toFixed(number >= 9.95 ? 0 : 1);

@@ -1,0 +1,113 @@
+"""What the status page says about programs that crash, restart, block or are in maintenance."""
+
+import asyncio
+import socket
+import time
+
+import pytest
+
+from covey.mesh.headers import HEADER_HOST
+from covey.tools.web.status import Status
+from covey.tools.web.updates import PageUpdates
+from tests.simulation import simulated
+
+
+async def open_page(world, lan):
+    """Start an agent with an open page. Return a function that lists the other nodes' rows by name."""
+    agent = await world.host("agent", lan).start_node("agent")
+    status = agent.call(Status, agent.node, "secret", ())
+    updates = PageUpdates(agent.node, status, show_values=False)
+
+    async def read():
+        async for _ in updates.changes():
+            pass
+
+    for work in (status.follow(), updates.run(), read()):
+        agent.run(work)
+    return lambda: {row["name"]: row for row in updates._tables["nodes"].values() if row["name"] != "agent"}
+
+
+async def act(process, role, name, seconds_per_message=0):
+    """Have a node publish, subscribe to or serve a name."""
+
+    async def publish():
+        while True:
+            await process.node.publish(name, 1)
+            await asyncio.sleep(0.1)
+
+    async def subscribe():
+        async with process.node.subscribe(name) as messages:
+            async for _ in messages:
+                time.sleep(seconds_per_message)  # noqa: ASYNC251
+                await asyncio.sleep(0)  # A simulated process stops only after the current callback.
+
+    if role == "serve":
+        await process.enter(process.call(process.node.serve, name, lambda _: None))
+    else:
+        process.run(publish() if role == "publish" else subscribe())
+
+
+@pytest.mark.parametrize("role", ["publish", "subscribe", "serve"])
+@pytest.mark.parametrize("command", ["", "-sub"])
+@simulated
+async def test_only_a_restart_clears_the_crash_of_a_program_without_a_name(world, role, command):
+    lan = world.link()
+    rows = await open_page(world, lan)
+    host = world.host("pi", lan)
+
+    async def start(number, name):
+        process = await host.start_node(f"{host.process().call(socket.gethostname)}{command}-{number}")
+        await act(process, role, name)
+        await asyncio.sleep(6)
+        return process
+
+    (await start(1, "pump/pressure")).kill()
+    await start(2, "door")
+    assert [row["state"] for row in rows().values()] == ["gone", "well"]
+    await start(3, "pump/pressure")
+    assert [row["state"] for row in rows().values()] == ["well", "well"]
+
+
+@pytest.mark.parametrize("seconds", [3, 5, 12])
+@simulated
+async def test_a_subscriber_that_blocks_is_never_silent(world, seconds):
+    lan = world.link()
+    rows = await open_page(world, lan)
+    await act(await world.host("pump", lan).start_node("pump"), "publish", "pump/pressure")
+    await asyncio.sleep(5)
+    await act(await world.host("logger", lan).start_node("logger"), "subscribe", "pump/", seconds)
+    await asyncio.sleep(3 * seconds + 2)
+    for _ in range(60):
+        await asyncio.sleep(1)
+        row = rows()["logger"]
+        assert (row["state"], row["blocks"], row["subscriptions"]) == ("well", True, ("pump/",))
+
+
+@simulated
+async def test_a_suspended_subscriber_is_silent(world):
+    lan = world.link()
+    rows = await open_page(world, lan)
+    await act(await world.host("pump", lan).start_node("pump"), "publish", "pump/pressure")
+    logger = await world.host("logger", lan).start_node("logger")
+    await act(logger, "subscribe", "pump/")
+    await asyncio.sleep(8)
+    logger.stop()
+    await asyncio.sleep(5)
+    assert rows()["logger"]["state"] == "silent"
+
+
+@pytest.mark.parametrize("reason", ["", "new disk"])
+@simulated
+async def test_an_agent_that_loses_power_is_missed_unless_it_is_in_maintenance(world, reason):
+    lan = world.link()
+    rows = await open_page(world, lan)
+    host = world.host("db", lan)
+    agent = await host.start_node("db", headers={HEADER_HOST: "db"})
+    agent.call(lambda: agent.node._running.start_machine().set_maintenance(reason))
+    await asyncio.sleep(8)
+    host.unplug()
+    states = set()
+    for _ in range(15):
+        await asyncio.sleep(1)
+        states |= {row["state"] for row in rows().values()}
+    assert states == ({"well"} if reason else {"well", "silent", "gone"})
