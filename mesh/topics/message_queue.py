@@ -12,11 +12,11 @@ from .losses import Losses
 from .message import Messages, overhead_of, size_of
 from .state.marks import is_state
 
-MESSAGES_LIMIT = 100_000
+MESSAGES_LIMIT = 500_000
 _MAX_QUEUED_BYTES = 256 << 20
 """Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted. The size counts only
 their data, so the number bounds the memory of small ones."""
-_HIGH_WATER_MARK = MESSAGES_LIMIT // 4
+_HIGH_WATER_MARK = 25_000
 """Queue length above which publishers with `wait=True` are paused. The rest is room for what is on its way."""
 _MAX_UNREAD_FACTOR = 1.4
 _EXTRA_MESSAGES = 3
@@ -28,8 +28,9 @@ process is blocked."""
 _BYTES_IN_FLIGHT = 24 << 20
 """Bytes that may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels'
 buffers."""
+_MAX_SPARED = 100_000
 _SPARED_SHARE = 4
-"""The kept values that a full queue spares may take up its size divided by this, in addition."""
+"""A full queue spares this many kept values in addition, which may take up its size divided by this share."""
 
 _Series = tuple[str, int]
 """A topic, and the UUID of a sender as a number."""
@@ -157,7 +158,7 @@ class MessageQueue:
         if series in self._spared:
             self._drop(self._release(series)[0])
         size = size_of(value)
-        if len(self._spared) >= MESSAGES_LIMIT or self._spared_bytes + size > self.max_bytes // _SPARED_SHARE:
+        if len(self._spared) >= _MAX_SPARED or self._spared_bytes + size > self.max_bytes // _SPARED_SHARE:
             self._drop(value)
             return
         self._reserve(series, value, size)
