@@ -21,12 +21,17 @@ which suggests the nearest valid name, or what replaces an option of libzmq that
 """
 
 
+def socket_types() -> list[type[Socket]]:
+    """Return the public socket classes, ordered by name."""
+    classes = [getattr(patterns, name) for name in dir(patterns)]
+    return [kind for kind in classes if issubclass(kind, Socket) and kind is not Socket]
+
+
 def all_options() -> list[tuple[Option[Any], list[str]]]:
     """Return every declaration with the socket types that have it; the list is empty for options of all types."""
     common = {option.name for option in SocketOptions.declared_options()}
     found: dict[str, tuple[Option[Any], list[str]]] = {}
-    kinds: list[type[Socket]] = [getattr(patterns, name) for name in dir(patterns)]
-    for kind in kinds:
+    for kind in socket_types():
         for option in kind.declared_options():
             _, types = found.setdefault(option.name, (option, []))
             if option.name not in common:

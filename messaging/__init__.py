@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from .single_frame import Peer as Peer, Scatter as Scatter, Server as Server
     from .stream import Stream as Stream
     from .subscriber import Sub as Sub, XSub as XSub
+    from .socket import Socket as Socket
+    from .proxy import ProxyStatistics as ProxyStatistics
+    from covey.transports.zmtp.events import PeerProperties as PeerProperties
 else:
     __getattr__, __dir__, __all__ = lazy_names(
         __name__,
@@ -34,5 +37,8 @@ else:
             ".single_frame": "Channel Client Gather Peer Scatter Server",
             ".stream": "Stream",
             ".subscriber": "Sub XSub",
+            ".socket": "Socket",
+            ".proxy": "ProxyStatistics",
+            "covey.transports.zmtp.events": "PeerProperties",
         },
     )

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from docs.option_table import socket_types
 
 import covey
 import covey.messaging
@@ -139,8 +140,8 @@ async def test_the_chat_delivers_public_and_private_messages(lan: LanFactory) ->
 def test_every_socket_type_is_listed_with_its_peers() -> None:
     page = (ROOT / "docs" / "sockets" / "README.md").read_text(encoding="utf-8")
     rows = [line.split("|")[1:3] for line in page.splitlines() if line.startswith("| `")]
-    for name in covey.messaging.__all__:
-        kind = getattr(covey.messaging, name)
+    for kind in socket_types():
+        name = kind.__name__
         [peers] = [peers for classes, peers in rows if f"`{name}`" in classes]
         assert all(peer in peers for peer in kind.peer_types - {kind.socket_type}), name
 

@@ -13,6 +13,8 @@ import pytest
 import covey.discovery.beacon
 import covey.mesh
 import covey.messaging
+import covey.recording
+import covey.security
 from tests.architecture.tree import module_names, modules
 from tests.lan.host import environment
 
@@ -147,7 +149,9 @@ def test_importing_covey_imports_no_dependencies() -> None:
     assert _python(_NEW_FROM_ELSEWHERE).strip() == "[]"
 
 
-@pytest.mark.parametrize("package", [covey, covey.mesh, covey.messaging, covey.discovery.beacon])
+@pytest.mark.parametrize(
+    "package", [covey, covey.mesh, covey.messaging, covey.discovery.beacon, covey.recording, covey.security]
+)
 def test_type_checkers_see_the_lazy_names(package: ModuleType) -> None:
     tree = ast.parse(inspect.getsource(package))
     (only_for_types,) = (
