@@ -51,8 +51,10 @@ _CACHE_FLUSH_DELAY = 1.1
 _START_TIMEOUT = 300.0
 """Seconds to wait for zeroconf to start. Its own limit of 9 s can expire on an overloaded machine, and it does not
 recover from that."""
-_LINK_DOWN = frozenset((errno.ENETDOWN, errno.ENETUNREACH, errno.ENODEV, errno.ENXIO, errno.EADDRNOTAVAIL))
-"""The errors of sending on an interface that is down, has been removed, or has lost its address."""
+_UNSENT = frozenset(
+    (errno.ENETDOWN, errno.ENETUNREACH, errno.ENODEV, errno.ENXIO, errno.EADDRNOTAVAIL, errno.EPERM)
+)
+"""The errors of sending on an interface that is down, has been removed or has lost its address, or into a firewall."""
 
 _log = get_logger(__name__)
 _zeroconf_log = logging.getLogger("zeroconf")
@@ -177,9 +179,9 @@ class Zone:
             raise ResourceError("mDNS", f"did not start within {_START_TIMEOUT:g} s") from error
 
     def _should_log(self, record: logging.LogRecord) -> bool:
-        """Filter out zeroconf's traceback for an interface that went down, which is a normal event here."""
+        """Filter out zeroconf's traceback for a packet that cannot be sent, which is a normal event here."""
         error = record.exc_info[1] if record.exc_info else None
-        if isinstance(error, OSError) and error.errno in _LINK_DOWN:
+        if isinstance(error, OSError) and error.errno in _UNSENT:
             _log.debug("mDNS cannot send on an interface: %s", error)
             return False
         return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from covey.discovery.beacon.codec import PORT
 from covey.discovery.link_local import is_automatic
 from covey.discovery.nearby import foreign_nodes, format_addresses, format_count
 from covey.system.advice import NETWORK_ACCESS
@@ -52,7 +53,10 @@ def _own_beacons(facts: LanFacts) -> Iterator[Finding]:
             yield ok("beacon", f"this host receives its own {mode} beacons on {name} ({heard} of {sent})")
         else:
             text = f"this host does not receive its own {mode} beacons on {name}"
-            yield fault("beacon", text, "check the firewall's input rules for UDP, and the network driver")
+            remedy = (
+                f"accept UDP port {PORT} from the LAN in the firewall; without one, check the network driver"
+            )
+            yield fault("beacon", text, remedy)
 
 
 def _duplicates(facts: LanFacts, own: Collection[str]) -> Iterator[Finding]:

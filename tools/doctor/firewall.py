@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,22 +16,20 @@ from covey.discovery.beacon.codec import MULTICAST_V4, MULTICAST_V6
 from covey.mesh.port_range import PortRange
 from covey.mesh.topics.multicast.wire import PORT as FEED_PORT
 from covey.mesh.topics.multicast.wire import group_of
+from covey.system.accounts import direct_invoking_uid
 from covey.system.advice import NETWORK_ACCESS
 from covey.system.interface_record import Hardware, Interface
 
 from .facts import MDNS_PORT, Finding, FirewallFacts, PortNeeds, Verdict, fault, note, ok
+from .firewall_commands import accept_host, accept_ports, is_lasting
 from .link_layer import resolve_macs
 from .protocol import PORT as DOCTOR_PORT
 from .routes import known_hosts, neighbour
 from .rules import BlockingChain, SamplePacket, blocking_chains
-from .ruleset import LEGACY, read_ruleset
+from .ruleset import read_ruleset, run
 
 _MDNS = {4: "224.0.0.251", 6: "ff02::fb"}
 """The mDNS multicast groups (RFC 6762, section 3)."""
-_GROUPS = {"ip": "224.0.0.0/4", "ip6": "ff00::/8"}
-"""The multicast addresses. covey sends to them with a hop limit that keeps packets on the link."""
-_LEGACY_OPTIONS = {"saddr": "-s", "daddr": "-d"}
-"""The options of iptables for nft's address fields."""
 _DOCTOR = "`covey doctor --answer`"
 _KERNEL = Path("/proc/sys/net")
 _ADDRESS = re.compile(r'"([0-9a-f:.]*[:.][0-9a-f:.]+)"')
@@ -81,9 +80,9 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int, needs: PortNeed
         if for_this_host:
             blocked_hosts[host] = tuple(for_this_host)
 
-    networks = dict.fromkeys(
-        str(ip_interface(f"{row.address}/{row.prefix_length}").network) for row in interfaces
-    )
+    networks = {
+        str(ip_interface(f"{row.address}/{row.prefix_length}").network): row.name for row in interfaces
+    }
     return FirewallFacts(
         is_readable=not is_partial,
         blocking_chains=tuple(found),
@@ -91,7 +90,19 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int, needs: PortNeed
         connections=connections,
         networks=tuple(networks),
         needs=needs,
+        has_ufw='"ufw-user-input"' in ruleset,
+        zones=_firewalld_zones(networks) if '"firewalld"' in ruleset else {},
+        needs_sudo=direct_invoking_uid() is not None,
     )
+
+
+def _firewalld_zones(networks: Mapping[str, str]) -> dict[str, str]:
+    """Return the zone of each network and interface, given the interface of each network; empty for the default."""
+    zones = {}
+    for network, interface in networks.items():
+        zones[interface] = (run("firewall-cmd", f"--get-zone-of-interface={interface}") or "").strip()
+        zones[network] = zones[interface]
+    return zones
 
 
 def _named_neighbours(
@@ -170,8 +181,16 @@ def diagnose_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
     if NETWORK_ACCESS is not None:
         return [note("firewall", *NETWORK_ACCESS)]
     findings = [*_chain_findings(facts, port), *_blocked_hosts(facts)]
+    chains = itertools.chain(facts.blocking_chains, *facts.blocked_hosts.values())
+    if findings and not all(is_lasting(chain, facts) for chain in chains):
+        text = "rules from nft and iptables last until the next boot, so add them to the firewall's configuration too"
+        findings.append(note("firewall", text))
     if not facts.is_readable:
-        remedy = "to check them, run as root with `nft` installed (and `iptables-legacy-save`, if in use)"
+        remedy = (
+            f"a firewall must accept UDP ports {port}, {MDNS_PORT} and {FEED_PORT}, and TCP and UDP ports "
+            f"{_node_ports(facts)}, from the LAN; for the commands, run the doctor as root with `nft` installed "
+            "(and `iptables-legacy-save`, if in use)"
+        )
         findings.append(note("firewall", "firewall: not all rules can be read", remedy))
     elif not findings:
         findings.append(ok("firewall", "firewall: no rule on this host drops covey's packets"))
@@ -181,6 +200,11 @@ def diagnose_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
         remedy = f"sysctl -w net.netfilter.nf_conntrack_max={4 * capacity}"
         findings.append(fault("firewall", text, remedy))
     return findings
+
+
+def _node_ports(facts: FirewallFacts) -> str:
+    first, last = _bounds(facts.needs.ports)
+    return str(first) if first == last else f"{first}-{last}"
 
 
 def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
@@ -193,8 +217,7 @@ def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
             port = 0  # The samples from the nodes' port range share one finding.
         chains.setdefault((where, protocol, port), []).append(chain)
     blocking_nodes = {where for where, _, port in chains if port in (0, beacons)}
-    first, last = _bounds(facts.needs.ports)
-    node_ports = str(first) if first == last else f"{first}-{last}"
+    node_ports = _node_ports(facts)
 
     for (where, protocol, port), found in chains.items():
         packet = found[0].packet
@@ -207,7 +230,7 @@ def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
         elif packet.purpose:
             what = f"{protocol.upper()} port {port}, which {packet.purpose} needs"
         elif port == MDNS_PORT:
-            what = "mDNS (UDP port 5353), which `covey join` needs, and which is the fallback for beacons"
+            what = "mDNS (UDP port 5353), which is the fallback for beacons"
         elif port == beacons:
             what = f"UDP port {port}"
             if len(found) == 1:
@@ -224,10 +247,10 @@ def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
             what = f"TCP to ports {node_ports}, where nodes accept connections"
             verdict = Verdict.FAULT
         how = "has a drop policy and no rule that accepts" if found[0].is_policy else "drops"
-        commands = _accept_ports_commands(where, packet, str(port or node_ports), facts.networks)
-        yield Finding(
-            "firewall", verdict, f"the firewall's chain {where} {how} {what}", " && ".join(commands)
-        )
+        # ufw drops broadcasts by a rule of its own, which only stands for the policy.
+        blocker = next((chain for chain in found if chain.is_policy), found[0])
+        remedy = accept_ports(blocker, str(port or node_ports), facts)
+        yield Finding("firewall", verdict, f"the firewall's chain {where} {how} {what}", remedy)
 
 
 def _blocked_hosts(facts: FirewallFacts) -> Iterator[Finding]:
@@ -238,54 +261,9 @@ def _blocked_hosts(facts: FirewallFacts) -> Iterator[Finding]:
             chains.setdefault(chain.where, []).append(chain)
         for where, found in chains.items():
             protocols = " and ".join(sorted({chain.packet.protocol.upper() for chain in found}))
-            direction, end = ("from", "saddr") if found[0].packet.is_incoming else ("to", "daddr")
+            direction = "from" if found[0].packet.is_incoming else "to"
             yield fault(
                 "firewall",
                 f"the firewall's chain {where} drops {protocols} {direction} {host} on the LAN",
-                _accept_host_command(where, found[0].packet.family, end, host),
+                accept_host(found[0], host, facts),
             )
-
-
-def _accept_ports_commands(
-    where: str, packet: SamplePacket, ports: str, networks: Sequence[str]
-) -> Iterator[str]:
-    """Yield the commands that accept packets to ports in a chain, between this host and its subnets only."""
-    protocol = packet.protocol
-    chain_family = where.split()[0]
-    if protocol == "arp":
-        rule = "accept" if chain_family == "arp" else "ether type arp accept"
-        yield f"nft insert rule {where} {rule}"
-        return
-    other_end = packet.source if packet.is_incoming else packet.target
-    for network in networks or (other_end,):
-        family = "ip6" if ":" in network else "ip"
-        if chain_family in ("ip", "ip6") and chain_family != family:
-            continue
-        ends = [("saddr" if packet.is_incoming else "daddr", network)]
-        # Beacons, mDNS and feeds each use a single UDP port, and are sent to groups outside the subnet.
-        may_be_multicast = protocol == "udp" and ports.isdecimal()
-        if may_be_multicast and not packet.is_incoming:
-            ends.append(("daddr", _GROUPS[family]))
-        for end, addresses in ends:
-            if legacy := _legacy_command(where):
-                port_range = ports.replace("-", ":")
-                yield f"{legacy} {_LEGACY_OPTIONS[end]} {addresses} -p {protocol} --dport {port_range} -j ACCEPT"
-            else:
-                yield f"nft insert rule {where} {family} {end} {addresses} {protocol} dport {ports} accept"
-
-
-def _accept_host_command(where: str, family: str, end: str, host: str) -> str:
-    """Return the command that accepts packets from or to a host in a chain."""
-    if legacy := _legacy_command(where):
-        return f"{legacy} {_LEGACY_OPTIONS[end]} {host} -j ACCEPT"
-    field = f"arp {end} ip" if family == "arp" else f"{family} {end}"
-    return f"nft insert rule {where} {field} {host} accept"
-
-
-def _legacy_command(where: str) -> str:
-    """Return the start of the iptables command for a chain that nft does not know; empty for nft's own."""
-    family, table, chain = where.split()
-    if not table.startswith(LEGACY):
-        return ""
-    program = "ip6tables" if family == "ip6" else "iptables"
-    return f"{program}-legacy -t {table.removeprefix(LEGACY)} -I {chain}"

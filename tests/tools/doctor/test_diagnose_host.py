@@ -92,7 +92,7 @@ def test_a_blocking_chain_is_a_fault_with_the_command_that_removes_it() -> None:
             networks=("10.0.0.0/24", "fe80::/64"),
         ),
     )
-    found = of("firewall", diagnose_host(blocked))
+    found, _ = (finding for finding in diagnose_host(blocked) if finding.check == "firewall")
     assert (found.verdict, found.remedy) == (
         Verdict.FAULT,
         "nft insert rule ip filter INPUT ip saddr 10.0.0.0/24 tcp dport 26700-26799 accept",

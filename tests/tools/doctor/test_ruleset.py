@@ -62,6 +62,7 @@ def test_the_remedy_uses_the_tool_that_made_the_rules() -> None:
     assert [
         finding.remedy
         for finding in diagnose_firewall(FirewallFacts(True, found, networks=("10.0.0.0/24",)), 5670)
+        if finding.remedy
     ] == [
         "iptables-legacy -t filter -I INPUT -s 10.0.0.0/24 -p udp --dport 5670 -j ACCEPT",
         "iptables-legacy -t filter -I INPUT -s 10.0.0.0/24 -p tcp --dport 26700:26799 -j ACCEPT",
