@@ -44,7 +44,11 @@ class GracePeriods:
 
     def stall_time(self, record: PeerRecord) -> float:
         """Return the seconds for which a stopped or busy peer is kept: a minute by default, as its process exists."""
-        return 2 * max(self._timings.expired, record.announced_expired)
+        return self.stall_time_for(record.announced_expired)
+
+    def stall_time_for(self, announced_expired: float) -> float:
+        """Return the same for a member that has announced these seconds of allowed silence."""
+        return 2 * max(self._timings.expired, announced_expired)
 
     def applies_to(self, record: PeerRecord, now: float) -> bool:
         """Whether a peer may be roaming, or its link is congested."""

@@ -53,6 +53,11 @@ class Process:
         """The seconds for which its event loop has been able to run callbacks."""
         return self._uptime + (self._loop.now - self._changed_at if self.is_running else 0.0)
 
+    @property
+    def runs_threads(self):
+        """Whether its other threads run. They do while its event loop is only blocked."""
+        return not (self.is_dead or self._is_stopped)
+
     def run(self, coroutine):
         """Run a coroutine in this process, and return its task. The task never ends if the process is killed."""
         context = Context()
