@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING
 
 from covey.discovery.seeds import seed_endpoint
 from covey.endpoint import parse_tcp
-from covey.security.member_files import SECRET_FILE, membership_advice, memberships
-from covey.security.own_secret import is_own_secret
+from covey.security.member_files import SECRET_FILE, SecretSource, membership_advice, memberships
 from covey.system.shell import shell_command
 
 from .config import DEFAULT_MESH
@@ -23,10 +22,9 @@ def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
     Args:
         is_local: whether that node runs on this machine.
     """
-    is_own = is_own_secret(secret)
-    if not is_own and not secret.is_membership:
+    if secret.source is SecretSource.GIVEN:
         return ""
-    others = memberships().keys() - {mesh, DEFAULT_MESH} if is_own else ()
+    others = memberships().keys() - {mesh, DEFAULT_MESH} if secret.source.is_private else ()
     if others and mesh == DEFAULT_MESH:
         return membership_advice(mesh)  # --mesh was probably forgotten.
     invite = invite_command(mesh)
@@ -35,7 +33,7 @@ def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
             f"pair them: run `{invite}`, and the command that it prints in the other account; "
             "for services and all accounts, run `sudo covey join --system CODE` instead"
         )
-    elif is_own:
+    elif secret.source.is_private:
         remedy = f"pair them: run `{invite}` there, and the command that it prints here"
     else:
         remedy = (
@@ -47,7 +45,7 @@ def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
 
 def seed_remedy(secret: Secret, mesh: str, seed: str) -> str:
     """Return how a seed's machine gets this mesh's secret. A seed relays no invitation into another mesh."""
-    if is_own_secret(secret):
+    if secret.source.is_private:
         invite = invite_command(mesh, "--seed", seed.removeprefix("tcp://"))
         return f"run `{invite}` on the seed's machine, and the command that it prints here"
     host = parse_tcp(seed_endpoint(seed), for_bind=False).host

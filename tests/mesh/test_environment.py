@@ -17,7 +17,6 @@ from covey import mesh_names
 from covey.errors import CoveyError, KeyFileError, OptionError
 from covey.mesh.environment import with_own_secret
 from covey.security.member_files import make_folder, member_folder, save_seeds, secret_path
-from covey.security.own_secret import is_own_secret
 from covey.testing import network
 from covey.tools.commands import play
 from covey.tools.nodes import open_node, secret_of
@@ -92,7 +91,7 @@ def settings_of(node):
     trust = secret or type(config.trust).__name__.replace("NoneType", "open")
     return {
         "mesh": config.mesh,
-        "trust": "own" if secret and is_own_secret(secret) else trust,
+        "trust": "own" if secret and secret.source.is_private else trust,
         "name": None if config.name.endswith(str(os.getpid())) else config.name,
         "interfaces": config.interfaces,
         "relay": config.relay,

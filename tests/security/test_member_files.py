@@ -44,7 +44,7 @@ def join(machine, holder):
 def used(**given):
     """Return the credentials that apply, or "own" for the account's own secret."""
     options = read_trust("lab", given)
-    return "own" if options.is_own else options.choice("lab")
+    return "own" if options.source.is_private else options.choice("lab")
 
 
 def test_the_tests_never_use_the_real_stores():

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 import covey
 from covey.errors import KeyFileError
 from covey.mesh.environment import read_options
-from covey.security.member_files import memberships, secret_path
+from covey.security.member_files import SecretSource, memberships, secret_path
 from covey.security.own_secret import load_own_secret, make_membership, own_secret_path
 from covey.testing import network
 from covey.tools.doctor.network import own_mesh
@@ -50,7 +50,7 @@ def test_accounts_are_separate_but_sudo_shares_the_users_secret(machine):  # noq
 
 def test_the_doctor_foresees_that_a_secret_cannot_be_stored(machine):  # noqa: F811
     own_mesh(options := read_options({"mesh": "lab"}))  # Other users may be unable to import its modules.
-    options = replace(options, trust=replace(options.trust, may_create=False))
+    options = replace(options, trust=replace(options.trust, source=SecretSource.OWN_IF_STORED))
     with machine.user(BOB):
         assert not own_mesh(options).membership
     assert not os.listdir(machine.folder / "bob")

@@ -19,7 +19,7 @@ def mesh_finding(mesh: str, trust: TrustOptions) -> Finding:
     """Return the finding that says which mesh was examined."""
     if trust.mode == "open":
         return note("mesh", f"the mesh {mesh!r} is open and unencrypted", "`covey status` lists memberships")
-    if trust.is_own:
+    if trust.source.is_private:
         return ok("mesh", f"the mesh {mesh!r} is encrypted, and private to this account until it is paired")
     return ok("mesh", f"the mesh {mesh!r} is encrypted (security mode: {trust.mode})")
 

@@ -1,12 +1,14 @@
 """Which file a running node follows."""
 
 import os
+import sys
+import tempfile
 
 import pytest
 
 from covey.mesh.trust.choice import TrustOptions
 from covey.mesh.trust.secret_file import SecretFile
-from covey.security.member_files import make_folder, save_seeds, system_store, user_store
+from covey.security.member_files import SecretSource, make_folder, save_seeds, system_store, user_store
 from covey.security.own_secret import load_own_secret, own_secret_path
 from covey.security.secret import Secret
 
@@ -74,3 +76,23 @@ def test_the_seeds_of_a_new_membership_come_with_it():
     join("user")
     save_seeds("lab", ["kitchen"])
     assert file.read().seeds == ("kitchen",)
+
+
+@pytest.mark.parametrize(("later", "source"), [("own", SecretSource.OWN), ("user", SecretSource.MEMBERSHIP)])
+def test_a_new_secret_has_the_source_of_its_file(later, source):
+    file = SecretFile(start_with("own"), "lab")
+    if later == "own":
+        Secret.generate().save(own_secret_path("lab"), overwrite=True)
+        os.utime(own_secret_path("lab"), (0, 0))  # Both writes may have the same time.
+    else:
+        join(later)
+    assert file.read().secret.source is source
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux mounts single files")
+def test_a_temporary_file_without_a_name_is_not_taken_for_a_replaced_mount():
+    with tempfile.TemporaryFile("w") as unnamed:
+        unnamed.write(Secret.generate().text())
+        unnamed.flush()
+        secret = Secret.load(f"/dev/fd/{unnamed.fileno()}")
+        assert not SecretFile(secret, "lab").read().is_cut_off
