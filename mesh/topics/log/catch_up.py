@@ -20,6 +20,7 @@ class Start(Value):
         position, has_numbers: what it has from an earlier cursor; see `Reader`.
         is_keeper: it also gets the forget notices from before it began.
         is_snapshot: it gets no later messages.
+        has_returned: its node was a peer before an outage, although it may never have connected.
     """
 
     began: int
@@ -28,6 +29,7 @@ class Start(Value):
     has_numbers: bool = False
     is_keeper: bool = False
     is_snapshot: bool = False
+    has_returned: bool = False
 
     @property
     def since(self) -> int:

@@ -19,11 +19,17 @@ async def start_pair(world, *, small_mesh=16):
     return [await start(world.host(name, lan), small_mesh=small_mesh) for name in ("uploader", "archive")]
 
 
+async def flush_in_vain(uploader):
+    with pytest.raises(TimeoutError, match="'archive' has died"):
+        await uploader.run(uploader.node.flush())
+
+
 def warnings(caplog):
+    """Return the reports of losses."""
     return [
         record.getMessage()
         for record in caplog.records
-        if record.name.startswith("covey.mesh.topics.publishing")
+        if record.name.startswith("covey.mesh.topics.publishing") and not record.name.endswith("outages")
     ]
 
 
@@ -53,7 +59,8 @@ async def test_unconfirmed_messages_are_counted_and_reported_once_if_their_subsc
         await asyncio.sleep(0.1)
         archive.kill()
     if flushes:
-        await uploader.run(node.flush(timeout=60))
+        has_died = fault in ("kill", "unplug")
+        await (flush_in_vain(uploader) if has_died else uploader.run(node.flush(timeout=60)))
         await asyncio.sleep(5)
     await uploader.exit()
     if fault in ("goodbye", "unsubscribe"):
@@ -75,7 +82,7 @@ async def test_the_warning_counts_a_message_once_for_overlapping_subscriptions(w
     await asyncio.sleep(1)
     archive.host.unplug()
     await uploader.run(node.publish_many("logs/1", range(7), wait=True))
-    await uploader.run(node.flush(timeout=60))
+    await flush_in_vain(uploader)
     (warning,) = warnings(caplog)
     assert "has not confirmed 7 messages" in warning
     assert node.statistics().publish_dropped == 2 * 7
@@ -121,7 +128,7 @@ async def test_messages_that_wait_for_a_subscriber_are_counted_if_it_ends(world,
     else:
         archive.host.unplug()
     await last
-    await uploader.run(node.flush(timeout=60))
+    await (uploader.run(node.flush(timeout=60)) if fault == "goodbye" else flush_in_vain(uploader))
     assert (node.statistics().publish_dropped, len(warnings(caplog))) == (1, 1)
 
 
