@@ -1,4 +1,7 @@
-"""The file that `covey mqtt` and `covey agent --mqtt` choose."""
+"""The file that `covey mqtt` and `covey agent` choose."""
+
+import signal
+import sys
 
 import pytest
 from click.testing import CliRunner
@@ -26,3 +29,17 @@ def test_a_test_network_has_no_default_file():
 def test_a_file_cannot_be_both_named_and_refused(command, arguments):
     result = CliRunner().invoke(command.command, [*arguments, "--store", "a.db", "--no-store"])
     assert "cannot be combined with --store" in result.output + str(result.exception)
+
+
+@pytest.mark.lan
+async def test_a_value_that_was_kept_over_http_survives_a_restart_of_the_agent(lan, tmp_path):
+    (host,) = lan(hosts=1).hosts
+    command = [sys.executable, "-m", "covey", "agent", "--http", "8670", "--api", "--trust", "open"]
+    url = "localhost:8670/topics/temp"
+    for request in (["-X", "PUT", "-d", "21.5", f"{url}?keep=1"], [url]):
+        running = await host.start(command, env={"COVEY_STATE_DIR": str(tmp_path)})
+        await running.read_until("started")
+        answer = await host.run(["curl", "-s", "--noproxy", "*", *request])
+        running.send_signal(signal.SIGTERM)
+        await running.wait()
+    assert answer.output.strip() == "21.5"
