@@ -69,7 +69,7 @@ class ClientLimits(Value):
     """Maximum number of topic aliases per client."""
     keep_alive: int = 0
     """Maximum keepalive interval in seconds; 0 to let clients choose."""
-    expiry: float = 86_400.0
+    expiry: float = 30 * 86_400.0
     """Seconds for which persistent sessions of MQTT 3.1.1 outlive their connection."""
     retain_for: float = math.inf
     """Seconds after which retained messages are deleted."""

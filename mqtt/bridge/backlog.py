@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from covey.mesh.topics.state.marks import is_last_words
@@ -53,6 +53,9 @@ class Backlog:
 
     def __len__(self) -> int:
         return len(self._queue)
+
+    def __iter__(self) -> Iterator[TopicMessage[Any]]:
+        return (waiting.message for waiting in self._queue)
 
     @property
     def is_long(self) -> bool:

@@ -85,9 +85,10 @@ class Subscription:
         wants_retained: whether the client gets retained messages for it.
         since: when it was made, by `time.perf_counter`.
         memory: the bytes charged for it, without the levels of its filter.
+        is_restored: whether it had QoS 1 or 2 before the broker's restart, and thus gets the downtime's messages.
     """
 
-    __slots__ = ("filter", "memory", "options", "session", "since", "wants_retained")
+    __slots__ = ("filter", "is_restored", "memory", "options", "session", "since", "wants_retained")
 
     def __init__(self, session: ClientSession, name: str, options: Options, *, wants_retained: bool) -> None:
         self.session = session
@@ -95,6 +96,7 @@ class Subscription:
         self.options = options
         self.wants_retained = wants_retained
         self.since = time.perf_counter()
+        self.is_restored = False
         self.memory = 0
 
 

@@ -12,6 +12,8 @@ from contextlib import ExitStack, closing
 from itertools import count
 from typing import NamedTuple
 
+from msgspec import msgpack
+
 from covey.errors import ResourceError
 from covey.system.checkpoints import CHECK_INTERVAL, IdleCheckpoint
 from covey.system.databases import (
@@ -29,6 +31,7 @@ from covey.system.file_thread import FileThread
 from covey.util.logs import get_logger
 from covey.util.timers import wait_event
 
+from ..exchange.restart import Stop
 from ..exchange.retention.retained import TOMBSTONE_LIFETIME, RestoredMessage, RetainedMessages
 from ..sessions.session import SessionJournal
 from .retained import RetainedRow, read_retained, write_retained
@@ -60,12 +63,15 @@ class Contents(NamedTuple):
     sessions: list[StoredSession]
     next_write_at: float
     """The Unix time by which a broker that was not idle would have written again."""
+    stop: Stop
+    """Empty unless the last write was that of an orderly stop."""
 
 
 class _Tables(NamedTuple):
     written_at: float
     retained: list[RetainedRow]
     sessions: list[StoredSession]
+    stop: Stop
 
 
 class _Write:
@@ -120,6 +126,7 @@ class BrokerFile:
         """Set when somebody waits for the next write."""
         self._writing: asyncio.Task[None] | None = None
         self._is_closing = False
+        self._stop: Stop | None = None
 
     # -- opening
 
@@ -134,7 +141,7 @@ class BrokerFile:
         """
         self._thread = FileThread("covey MQTT store")
         try:
-            written_at, rows, sessions = await self._thread.open(self._open)
+            written_at, rows, sessions, stop = await self._thread.open(self._open)
             has_missed_deletions = time.time() - written_at > TOMBSTONE_LIFETIME
             if rows and has_missed_deletions and await finds_brokers():
                 await self._thread.run(self._set_aside_retained)
@@ -145,7 +152,7 @@ class BrokerFile:
         self._retained.changed = set()
         for row in rows:
             self._retained.predecessors.restore(row.topic, row.entries)
-        return Contents([row.restored() for row in rows], sessions, written_at + self._commit_interval)
+        return Contents([row.restored() for row in rows], sessions, written_at + self._commit_interval, stop)
 
     def _open(self, cleanup: ExitStack) -> _Tables:
         if not self._is_default:
@@ -211,7 +218,10 @@ class BrokerFile:
         if self._is_default and execute("PRAGMA quick_check(1)").fetchone() != ("ok",):
             raise ValueError("it fails SQLite's integrity check")
         (written_at,) = execute("SELECT written_at FROM broker").fetchone()
-        tables = _Tables(float(written_at), read_retained(database), read_sessions(database, self.journal))
+        row = execute("SELECT content FROM last_stop JOIN broker USING (written_at)").fetchone()
+        stop = Stop([], {}) if row is None else msgpack.decode(row[0], type=Stop)
+        sessions = read_sessions(database, self.journal)
+        tables = _Tables(float(written_at), read_retained(database), sessions, stop)
         execute("COMMIT")
         return tables
 
@@ -273,18 +283,21 @@ class BrokerFile:
         if write.failure:
             raise ResourceError(self._path, write.failure)
 
-    async def close(self) -> None:
-        """Write the last changes, and the time up to which the file is current. `run` must have ended.
+    async def close(self, stop: Stop | None = None) -> None:
+        """Write the last changes, the time up to which the file is current, and `stop`. `run` must have ended.
 
         Cancel: the last changes may be lost, but the file is closed.
 
         Raises:
-            ResourceError: they cannot be written.
+            ResourceError: the changes cannot be written.
         """
         self._is_closing = True
         try:
             if self._writing is not None:
                 await asyncio.wait([self._writing])
+            self._stop = (
+                stop  # Only the last write may include it, because only that has all queued messages.
+            )
             await self._write()
         finally:
             await self._thread.close()
@@ -339,6 +352,10 @@ class BrokerFile:
                 # A transaction without changes does not touch the disk.
                 if self._is_closing or database.total_changes != changes_before:
                     cursor.execute("UPDATE broker SET written_at = ?", (time.time(),))
+                if self._stop is not None:
+                    cursor.execute("DELETE FROM last_stop")
+                    insert = "INSERT INTO last_stop SELECT written_at, ? FROM broker"
+                    cursor.execute(insert, (msgpack.encode(self._stop),))
                 cursor.execute("COMMIT")
                 self._checkpoint.note_commit()
             except sqlite3.Error:

@@ -44,6 +44,9 @@ _VERSION_4 = (
         BEGIN DELETE FROM batches WHERE id = old.batch; END""",
 )
 """See `sessions.py`."""
+_LAST_STOP = "CREATE TABLE IF NOT EXISTS last_stop (written_at REAL NOT NULL, content BLOB NOT NULL)"
+"""A `Stop`, which counts only while `broker` has the same `written_at`. Any later write thus invalidates it, even one
+by a release that does not know this table, so the table needs no new version."""
 
 
 def migrate(database: sqlite3.Connection, path: str, modified_at: float) -> None:
@@ -76,3 +79,4 @@ def migrate(database: sqlite3.Connection, path: str, modified_at: float) -> None
             execute(f"PRAGMA user_version = {version}")
     if found < 4:
         execute("INSERT INTO broker VALUES (?)", (modified_at,))
+    execute(_LAST_STOP)

@@ -146,7 +146,8 @@ def restore_sessions(
     sessions: Sessions,
 ) -> None:
     """Continue the sessions that have not expired, with the access that their clients have now."""
-    for entry in stored:
+    # `Sessions` evicts offline sessions in the order in which it has got them.
+    for entry in sorted(stored, key=_offline_since):
         row = entry.row
         guest = access.recall(row.guest, row.credential)
         if guest is None:
@@ -168,10 +169,18 @@ def restore_sessions(
         session.restore(journal, entry.serial, entry.progress, entry.deliveries)
         # Programs may have changed their kept values while the broker was down, and the client does not ask again.
         exchange.resubscribe(session, row.wants, without_retained=set(row.without_retained))
+        for subscription in session.subscriptions.values():
+            subscription.is_restored = subscription.options.qos > 0
         try:
             sessions.restore(session, time_left)
         except PacketRefused as error:
             _log.warning("the stored session of %r ends: %s", row.client[:80], error)
+
+
+def _offline_since(entry: StoredSession) -> float:
+    """Return the Unix time at which a client has left; without an expiry time, that of its last CONNECT."""
+    ends = entry.progress.ends
+    return entry.row.connected_at if ends is None else ends - entry.row.expiry
 
 
 def _discard(entry: StoredSession, journal: SessionJournal, exchange: Exchange, cause: str) -> None:

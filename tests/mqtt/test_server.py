@@ -230,6 +230,18 @@ async def test_excess_clients_are_refused_and_this_is_logged_once(serve, connect
     assert caplog.text.count("1 clients have a session here") == 1
 
 
+async def test_the_session_that_has_been_offline_longest_makes_room(serve, connect, monkeypatch, caplog):
+    monkeypatch.setattr(sessions, "MAX_SESSIONS", 3)
+    port, node = await serve()
+    connected = await connect(port, "connected", clean=False)
+    for name in ("returns", "oldest", "returns"):
+        await (await connect(port, name, clean=False)).leave()
+    await connect(port, "new")
+    assert {session.client for session in serve.brokers[node].sessions} == {"connected", "returns", "new"}
+    assert "the offline client 'oldest' ends" in caplog.text
+    await connected.sync()
+
+
 @pytest.mark.integration
 async def test_each_shared_group_has_its_own_turn(serve, connect):
     port, _ = await serve()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -31,6 +31,8 @@ _MAX_SEEN = 200_000
 """Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
 _MAX_LAST_WORDS = 100_000
 """The topics whose last words are remembered, as many as can have a retained message."""
+_MAX_RECORDED_TOPIC = 256
+"""The length of the topics whose delivered values are recorded for a restart. Others may be sent again then."""
 _LAST_WORDS_DELAY = 0.2
 """Seconds within which subscribers get the last words of a broker that was lost. A value that must follow them is
 routed again after that."""
@@ -53,6 +55,8 @@ class _Seen(NamedTuple):
     older_hash: int | None = None
     older_until: Instant = _BEFORE_ALL
     """An older value that has arrived since, and which the subscriptions from `until` to this time have received."""
+    source: tuple[str, int] | None = None
+    """For a value from the mesh, its topic and its publisher's timestamp, which identify it after a restart."""
 
 
 class Deliveries:
@@ -70,6 +74,27 @@ class Deliveries:
         """By the hash of a topic, the last words that its subscribers have got last, without their content."""
         self._overtaken: set[str] = set()
         """Topics whose subscribers may have received retained messages out of order."""
+        self._received_before: dict[str, int] = {}
+        """The result of `received` in the broker's previous run, for the topics that have had no value since."""
+        self._restored_at = _BEFORE_ALL
+
+    # -- restarts
+
+    def received(self) -> dict[str, int]:
+        """Return, by topic, the timestamp of the value from the mesh that all subscriptions have received."""
+        known = [(*source, self._restored_at) for source in self._received_before.items()]
+        known += [(*seen.source, seen.until) for seen in self._seen.values() if seen.source]
+        received = {}
+        for topic, published, until in known[-_MAX_SEEN:]:
+            made_at = [one.since for one in self._router.matching(topic) if one.wants_retained]
+            if made_at and max(made_at) <= until:
+                received[topic] = published
+        return received
+
+    def restore(self, received: Mapping[str, int]) -> None:
+        """Record that the present subscriptions, which come from the file, have received these values."""
+        self._received_before = dict(received)
+        self._restored_at = Instant(time.perf_counter())
 
     def follow_step(self, step: float) -> None:
         """Move the recorded dates, because the clock was set forward by some seconds."""
@@ -109,7 +134,9 @@ class Deliveries:
             made_after: subscriptions that are older get it as a new message instead.
         """
         seen = self._seen.get(hash(batch.topic))
-        if seen is not None and seen.payload_hash == hash(batch.payloads[0]):
+        if batch.origin is not None and batch.origin[1] == self._received_before.get(batch.topic):
+            made_after = max(made_after, self._restored_at)
+        elif seen is not None and seen.payload_hash == hash(batch.payloads[0]):
             made_after = max(made_after, seen.until)
         elif seen is not None and changed_at < as_rank(seen.changed_at):
             self._offer_older(batch, seen, made_after)
@@ -226,7 +253,12 @@ class Deliveries:
     def _mark_seen(self, batch: Batch, changed_at: _ChangeTime) -> None:
         """Record that all current subscribers have received a retained value."""
         now = Instant(time.perf_counter())
-        self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), changed_at, now)
+        source = None
+        if batch.origin is not None and len(batch.topic) <= _MAX_RECORDED_TOPIC:
+            _, published = batch.origin
+            source = batch.topic, published
+        self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), changed_at, now, source=source)
+        self._received_before.pop(batch.topic, None)
 
     # -- last words and wills
 
