@@ -16,6 +16,23 @@ from tests.tools.cli import run_covey
 
 HERE = Path(__file__).parent
 PROMISED = json.loads(listing.PROMISED.read_text("utf-8"))
+DEFINING_MODULES = {
+    "mesh.catalog.catalog": "InstanceWatch",
+    "mesh.peers.directory": "Known",
+    "mesh.sealed_group": "NodeGroup",
+    "mesh.services.fan_out": "Answers",
+    "mesh.statistics": "NodeStatistics",
+    "mesh.topics.subscribing.traffic": "LinkTraffic NodeTraffic ServiceTraffic TopicTraffic",
+    "messaging.proxy": "ProxyStatistics",
+    "messaging.socket": "Socket",
+    "recording.recording": "Recorded Recording",
+    "security.mechanism": "AuthenticationReply AuthenticationRequest",
+    "security.passphrase": "WrongPassphrase",
+    "security.trust.certificate": "Certificate",
+    "security.trust.permissions": "Permissions",
+    "transports.zmtp.events": "PeerProperties",
+}
+"""The manual of 0.1.0 shows these classes under the modules that define them, so they must stay there."""
 
 imports_every_name = not_on_windows("covey.pyzmq cannot be imported there")
 
@@ -31,6 +48,11 @@ def test_programs_find_every_name_with_its_arguments_and_defaults() -> None:
         else:
             broken += [f"{name}: {why}" for why in listing.differences(promised, now)]
     assert broken == []
+
+
+def test_classes_stay_in_the_modules_that_an_earlier_manual_shows() -> None:
+    for module, names in DEFINING_MODULES.items():
+        assert [listing.find(f"covey.{module}.{name}").__name__ for name in names.split()] == names.split()
 
 
 @imports_every_name
