@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from covey.mesh.events import Shout, Whisper
 from covey.mesh.peer import Liveness, Peer
+from covey.util.read_only import ReadOnlyDict
 
 
 def test_snapshots_of_one_node_are_always_equal() -> None:
@@ -36,9 +37,15 @@ def test_content_of_several_frames_is_joined() -> None:
 
 
 def test_peers_and_events_can_be_copied_pickled_and_converted_to_dicts() -> None:
-    peer = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1", MappingProxyType({"role": "sensor"}))
+    peer = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1", ReadOnlyDict({"role": "sensor"}))
     for again in (copy.deepcopy(peer), pickle.loads(pickle.dumps(Whisper(peer, (b"a",)))).peer):
         assert again == peer
         assert again.headers == {"role": "sensor"}
-        assert type(again.headers) is MappingProxyType
+        with pytest.raises(TypeError):
+            again.headers["role"] = "pump"
     assert asdict(peer)["headers"] == {"role": "sensor"}
+
+
+def test_the_pickling_of_other_objects_is_not_changed() -> None:
+    with pytest.raises(TypeError):
+        pickle.dumps(MappingProxyType({}))
