@@ -16,6 +16,7 @@
     ├── ResourceError               an OS failure: port in use, no permission
     ├── InvalidValue                a received value that is invalid, or not of the requested type
     ├── NotStored                   no keeper has confirmed a value or deletion, or a holder failed to store it
+    ├── TransferError               a file or folder that cannot be sent: too large, changing, or with a link out of it
     ├── IncompleteResult            a node that may hold values has not answered a read; a TimeoutError too
     ├── WouldBlock                  a *_nowait call that would have to wait
     ├── SocketClosed                the socket was closed before or during the call
@@ -80,6 +81,7 @@ __all__ = [
     "SocketClosed",
     "StateError",
     "Tampered",
+    "TransferError",
     "UsageError",
     "WouldBlock",
 ]
@@ -252,6 +254,10 @@ class NotStored(CoveyError):
         self.reason = reason
         self.stored_by = list(stored_by)
         self.failures = dict(failures or {})
+
+
+class TransferError(CoveyError):
+    """A file or folder cannot be sent: it exceeds a limit, is being changed, or has a link that leads out of it."""
 
 
 class IncompleteResult(CoveyError, TimeoutError):

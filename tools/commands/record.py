@@ -18,10 +18,11 @@ from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import json_line, write_line, write_notice, write_progress
 from covey.tools.patterns import pattern_options
-from covey.tools.reports import rate_text, size_text
+from covey.tools.reports import rate_text
 from covey.tools.signals import run_daemon
 from covey.util import timers
 from covey.util.logs import get_logger
+from covey.util.sizes import size_text
 
 from .keep import Size
 

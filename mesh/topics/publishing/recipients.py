@@ -78,6 +78,15 @@ class Recipients:
             return False
         return len({owner for owner, cursor in recipients_of(topic) if cursor.outlet is not None}) >= count
 
+    def nodes_of(self, name: str) -> tuple[set[UUID], set[UUID]]:
+        """Return the connected nodes that subscribe to a topic, and those of them that get it by multicast."""
+        topic = self.topics.get(name)
+        if topic is None:
+            return set(), set()
+        attached = [(owner, cursor) for owner, cursor in recipients_of(topic) if cursor.outlet is not None]
+        by_multicast = {owner.uuid for owner, cursor in attached if _is_fed(owner, cursor)}
+        return {owner.uuid for owner, _ in attached}, by_multicast
+
     # -- traffic reports
 
     def receivers_of(self, name: str) -> Receivers:
@@ -86,11 +95,7 @@ class Recipients:
         attached = [(owner, cursor) for owner, cursor in recipients_of(topic) if cursor.outlet is not None]
         owners = dict.fromkeys(owner for owner, _ in attached)
         nodes = tuple((owner.uuid.bytes, owner.dropped[topic.name]) for owner in owners if not owner.is_plain)
-        fed = {
-            owner
-            for owner, cursor in attached
-            if isinstance(owner, Session) and cursor.outlet is not owner.multiplexer
-        }
+        fed = {owner for owner, cursor in attached if _is_fed(owner, cursor)}
         delay = max((owner.delay_of(cursor) for owner, cursor in attached), default=0)
         return Receivers(nodes, len(owners) - len(nodes), len(fed), delay)
 
@@ -161,3 +166,8 @@ class Recipients:
             if is_subscribed or not includes_away:
                 return False
         return uuid not in self.waiting
+
+
+def _is_fed(owner: Recipient, cursor: Cursor) -> bool:
+    """Whether a subscription gets its messages by multicast."""
+    return isinstance(owner, Session) and cursor.outlet is not owner.multiplexer

@@ -1,0 +1,220 @@
+"""`receive_files`: an inbox, which stores what members send."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+from typing import TYPE_CHECKING, Final, Self
+from uuid import UUID
+
+from covey.errors import ResourceError, ServiceError, TransferError
+from covey.system.interface_lookup import interface_addresses, is_wireless
+from covey.system.threads import run_in_thread
+from covey.util.marks import asynchronous
+from covey.util.sizes import size_text
+from covey.util.unexpected import stop_task
+from covey.util.values import Value
+
+from . import wire
+from .calls import machine_name, request_of
+from .download import Download, SenderLost
+from .manifest import text_of
+from .state import open_inbox
+from .store import tidy
+from .wire import DEFAULT_INBOX, Fetch, Hello, Offer, Outcome
+from .worker import Stopped, Worker
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.services.server import Call
+
+_MAX_TRANSFERS: Final = 64
+_MAX_FETCHES: Final = 256
+_MAX_UNREAD: Final = 1000
+_TIDY_INTERVAL: Final = 3600.0
+_CLOSING_TIME: Final = 3.0
+"""Seconds for which a closing inbox waits for its disk. The next start settles a swap that takes longer."""
+
+
+class Arrival(Value):
+    """A transfer that an inbox has finished.
+
+    Attributes:
+        name: the file or folder in the inbox.
+        sender: the name of the machine that has sent it.
+        outcome: `updated`, `unchanged` or `failed`.
+        error: why it has failed.
+        received: the bytes that came over the network.
+    """
+
+    name: str
+    sender: str
+    outcome: Outcome
+    error: str = ""
+    received: int = 0
+
+
+def arrival_text(arrival: Arrival) -> str:
+    """Return a line for a log."""
+    details = {"updated": f" ({size_text(arrival.received)} received)", "failed": f": {arrival.error}"}
+    return f"{arrival.name} from {arrival.sender}: {arrival.outcome}{details.get(arrival.outcome, '')}"
+
+
+@asynchronous
+def receive_files(node: Node, folder: str | os.PathLike[str], *, inbox: str = DEFAULT_INBOX) -> FileInbox:
+    """Return an inbox, which stores what members send with `send_files` for the duration of its `async with` block.
+
+    ::
+
+        async with covey.receive_files(node, "/srv/models") as arrivals:
+            async for arrival in arrivals:
+                print(arrival.name, arrival.outcome)
+
+    Args:
+        node: a running node.
+        folder: where files are stored; it is created if it is missing.
+        inbox: the name by which senders choose this folder.
+
+    Raises:
+        OptionError: the name of the inbox is invalid.
+    """
+    return FileInbox(node, folder, wire.checked_inbox(inbox))
+
+
+@asynchronous
+class FileInbox:
+    """The result of `receive_files`. It yields an `Arrival` for each transfer, but also works if nobody reads those."""
+
+    def __init__(self, node: Node, folder: str | os.PathLike[str], inbox: str) -> None:
+        self._node = node
+        self._folder = os.fsencode(folder)
+        self._inbox = inbox
+        self._id = ""
+        self._downloads: dict[tuple[UUID, str], Download] = {}
+        self._closing: set[asyncio.Future[None]] = set()
+        self._arrivals: deque[Arrival] = deque(maxlen=_MAX_UNREAD)
+        self._has_changed = asyncio.Event()
+        self._stack: AsyncExitStack | None = None
+
+    async def __aenter__(self) -> Self:
+        """Settle what a crash has interrupted, and begin to receive.
+
+        Raises:
+            ResourceError: the folder cannot be created or written.
+            PermissionDenied: the node's certificate does not permit the inbox.
+            StateError: the node already has an inbox of that name.
+        """
+        node = self._node
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._wait_for_disk)
+            worker = Worker("covey inbox")
+            stack.callback(worker.close)
+            try:
+                await worker.run(self._open)
+                await worker.run(tidy, self._folder, worker.tick)
+            except OSError as error:
+                raise ResourceError.of(os.fsdecode(error.filename or self._folder), error) from error
+            stack.push_async_callback(
+                stop_task, asyncio.create_task(self._keep_tidy(worker), name="an inbox")
+            )
+            for service, handler, limit in (
+                (wire.relay_service(self._inbox), self._relay, _MAX_FETCHES),
+                (wire.inbox_service(self._inbox), self._receive, _MAX_TRANSFERS),
+            ):
+                await stack.enter_async_context(node.serve(service, handler, limit=limit, drain=0))
+            self._stack = stack.pop_all()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Stop receiving. The next `send_files` continues a transfer that this interrupts."""
+        stack = self._stack
+        self._stack = None
+        self._has_changed.set()
+        if stack is not None:
+            await stack.aclose()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Arrival:
+        """Return the next finished transfer. Only the last 1,000 wait to be read."""
+        while not self._arrivals:
+            if self._stack is None:
+                raise StopAsyncIteration
+            self._has_changed.clear()
+            await self._has_changed.wait()
+        return self._arrivals.popleft()
+
+    def _open(self) -> None:
+        self._folder = os.path.realpath(self._folder)
+        self._id = open_inbox(self._folder)
+
+    async def _keep_tidy(self, worker: Worker) -> None:
+        while True:
+            await asyncio.sleep(_TIDY_INTERVAL)
+            with suppress(OSError):  # The folder has been removed, and the next transfer creates it again.
+                await worker.run(tidy, self._folder, worker.tick)
+
+    async def _wait_for_disk(self) -> None:
+        if self._closing:
+            await asyncio.wait(self._closing, timeout=_CLOSING_TIME)
+
+    async def _receive(self, call: Call) -> AsyncIterator[bytes]:
+        """Run a transfer, and yield its reports until it fails or the sender ends the call."""
+        offer = request_of(call, Offer)
+        hello = Hello(self._id, await run_in_thread(_wifi_addresses, "covey worker"))
+        download = Download(self._node, call.peer, self._inbox, self._folder, offer, hello)
+        key = call.peer.uuid, offer.transfer
+        self._downloads[key] = download
+        running = asyncio.create_task(self._run(download, offer, call), name="receiving files")
+        try:
+            while True:
+                report = download.take_report()
+                yield wire.encode(report)
+                if report.verdict is not None and report.verdict.outcome == "failed":
+                    return
+                await download.wait_for_news()
+                if running.done():
+                    running.result()
+        finally:
+            if self._downloads.get(key) is download:
+                del self._downloads[key]
+            running.cancel()
+            closing = download.close()
+            self._closing.add(closing)
+            closing.add_done_callback(self._closing.discard)
+            await asyncio.gather(running, return_exceptions=True)
+
+    async def _run(self, download: Download, offer: Offer, call: Call) -> None:
+        try:
+            await download.run()
+        except SenderLost as error:
+            raise ServiceError(f"it has lost the sender: {error}", code=wire.TRY_AGAIN) from None
+        verdict = download.verdict
+        if verdict is not None and not offer.dry_run:
+            sender = machine_name(self._node, call.peer)
+            name = text_of(offer.name[:255])
+            self._arrivals.append(Arrival(name, sender, verdict.outcome, verdict.error, verdict.received))
+            self._has_changed.set()
+
+    async def _relay(self, call: Call) -> AsyncIterator[bytes]:
+        """Pass blocks on to another receiver."""
+        fetch = request_of(call, Fetch)
+        download = next(
+            (one for (_, transfer), one in self._downloads.items() if transfer == fetch.transfer), None
+        )
+        if download is None:
+            raise ServiceError("this machine is not part of that transfer")
+        for batch in fetch.batches:
+            try:
+                data = await download.read(batch)
+            except (TransferError, OSError, Stopped) as error:
+                raise ServiceError(error) from None
+            yield data
+
+
+def _wifi_addresses() -> tuple[str, ...]:
+    return tuple(interface.address for interface in interface_addresses() if is_wireless(interface))

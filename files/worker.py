@@ -1,0 +1,75 @@
+"""Runs the disk operations of a transfer in order, and notices when they hang."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import ParamSpec, TypeVar
+
+from covey.system.greenlets import start_worker, worker_queue
+from covey.system.threads import complete
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Tick = Callable[[], None]
+"""Long operations call this after each step. It raises `Stopped` if nobody wants their result any more."""
+
+
+class Stopped(Exception):
+    """Ends the operation of a worker that was closed."""
+
+
+class Worker:
+    """A daemon thread, so that a disk that hangs delays neither the event loop nor the end of the process."""
+
+    def __init__(self, name: str) -> None:
+        self._queue = worker_queue()
+        self._active_at: float | None = None
+        self._is_closed = False
+        start_worker(self._work, name)
+
+    @property
+    def stalled(self) -> float:
+        """Seconds since the last step of the running operation; 0 if there is none."""
+        active_at = self._active_at
+        return 0.0 if active_at is None else time.monotonic() - active_at
+
+    def run(self, function: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> asyncio.Future[T]:
+        """Call a function after all earlier ones. Cancelling the future does not stop it, but `close` does."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        def call() -> T:
+            self.tick()
+            return function(*arguments, **options)
+
+        if self._is_closed:
+            future.set_exception(Stopped())
+        else:
+            self._queue.put(partial(complete, future, call))
+        return future
+
+    def note_progress(self) -> None:
+        """Note a step of an operation that must run to its end."""
+        self._active_at = time.monotonic()
+
+    def tick(self) -> None:
+        """Implement `Tick`."""
+        if self._is_closed:
+            raise Stopped
+        self._active_at = time.monotonic()
+
+    def close(self, cleanup: Callable[[], None] = lambda: None) -> asyncio.Future[None]:
+        """Stop the running operation at its next tick, then call `cleanup` in the thread, and end it."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._is_closed = True
+        self._queue.put(partial(complete, future, cleanup))
+        self._queue.put(None)
+        return future
+
+    def _work(self) -> None:
+        while (operation := self._queue.get()) is not None:
+            operation()
+            del operation  # An idle thread must not keep a block alive.
+            self._active_at = None
