@@ -13,6 +13,7 @@ from covey.errors import StateError
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.util import timers
 from covey.util.marks import asynchronous
+from covey.util.time_slices import TimeSlice
 
 from .events import (
     AnyEvent,
@@ -65,6 +66,7 @@ class DropQueue(Generic[T]):
         self._ready = asyncio.Event()
         self._loop = running_loop()
         self._ended = False
+        self._slice = TimeSlice()
 
     def set_max_bytes(self, max_bytes: int) -> None:
         """Raise the byte limit."""
@@ -103,6 +105,8 @@ class DropQueue(Generic[T]):
         Raises:
             StopAsyncIteration: the queue is empty and has ended.
         """
+        if self._items and self._slice.must_pause():
+            await self._slice.pause()
         while not self._items:
             if self._ended:
                 raise StopAsyncIteration

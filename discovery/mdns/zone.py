@@ -22,6 +22,7 @@ from covey.system.threads import run_with_subprocess
 from covey.util.forked import import_between_forks
 from covey.util.logs import get_logger
 from covey.util.marks import asynchronous
+from covey.util.native import to_thread
 from covey.util.unexpected import contained, stop_task
 
 from ..interfaces import as_pins, check_pins, current_interfaces, usable_interfaces
@@ -218,7 +219,7 @@ class Zone:
         from zeroconf import Error, NonUniqueNameException
 
         full = full_type(service.type)
-        machine = await asyncio.to_thread(identify_machine)
+        machine = await to_thread(identify_machine)
         host = service.host or host_name_for(machine, service.name, full)
         taken_hosts: set[str] = set()
         for name in names_for(service.name):

@@ -17,6 +17,7 @@ from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.system.interface_record import Flag
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.ip_state import forwards_packets
+from covey.util.native import to_thread
 from covey.util.timers import wait_event
 from covey.util.unexpected import contained, keep_running
 from covey.util.values import Value
@@ -140,7 +141,7 @@ class OwnMachine:
     async def announce(self) -> None:
         """Announce the machine from now on."""
         if not self._id:
-            self._id = await asyncio.to_thread(machine_mark, b"catalog")
+            self._id = await to_thread(machine_mark, b"catalog")
             self._handle_change()
             self._services.announce_details()
 
@@ -233,9 +234,7 @@ class OwnMachine:
                     changed.clear()
                     scan_at = 0.0  # If the scan fails, the next poll repeats it.
                     with suppress(OSError):  # The process has no free descriptors.
-                        networks = await asyncio.to_thread(
-                            scan_networks, self._config.interfaces, may_block=True
-                        )
+                        networks = await to_thread(scan_networks, self._config.interfaces, may_block=True)
                         scan_at = loop.time() + _RESCAN_INTERVAL
                         if networks != self.networks:
                             self._set_networks(networks)

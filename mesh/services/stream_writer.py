@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Protocol, Self
 
 from covey.system.threads import ThreadedIterator, post
+from covey.util.time_slices import let_loop_run
 
 from .messages import ITEM_OVERHEAD, MAX_ITEMS, STREAM_CREDIT, Items
 from .values import encode_answer
@@ -79,7 +80,7 @@ class StreamWriter:
                 is_due = unbatched or busy_for > _TIME_SLICE
                 if is_full or is_due or self.credit <= 0:
                     unbatched = max(0, unbatched - 1)
-                    await self._pause()
+                    await self._pause(busy_for)
         finally:
             if (aclose := getattr(items, "aclose", None)) is not None:
                 await aclose()
@@ -87,9 +88,9 @@ class StreamWriter:
             self.send_empty()  # Otherwise the caller would take the answer for an item.
         return b""
 
-    async def _pause(self) -> None:
+    async def _pause(self, busy_for: float) -> None:
         self.flush()
-        await asyncio.sleep(0)
+        await let_loop_run(busy_for)
         while self.credit <= 0:
             self._has_credit.clear()
             await self._has_credit.wait()

@@ -17,7 +17,6 @@ from covey.mesh import Call, Entered, Exited, Joined, Node, Offence, Offered, Re
 from covey.mesh.topics.host import UNRESTRICTED
 from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.trust.authority import AuthorityTrust
-from covey.mesh.trust.directory_watch import DirectoryWatch
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
 from covey.mesh.trust_mode import NO_LISTENER
 from covey.security.trust.authority import MEMBERSHIP_FILE, REVOCATIONS_FILE, Authority
@@ -153,11 +152,7 @@ async def test_a_revocation_in_one_folder_spreads_and_disconnects_the_member(
                 async with asyncio.timeout(0.2):
                     await anext(queue)
     assert {peer.name for peer in c.peers()} == {"a", "b"}
-    kept = asyncio.Event()
-    async with DirectoryWatch(str(ca.folder / "c"), kept.set), asyncio.timeout(60):
-        while not (ca.folder / "c" / REVOCATIONS_FILE).exists():
-            await kept.wait()
-            kept.clear()
+    await until((ca.folder / "c" / REVOCATIONS_FILE).exists)
 
 
 async def test_a_returning_member_learns_of_revocations(ca: CertificateAuthority, enter: Factory) -> None:
@@ -209,13 +204,9 @@ async def test_an_older_list_in_the_folder_is_replaced_by_the_current_one(
     newest = enarmor(REVOCATIONS_TITLE, ca.issuer.revocations().encode())
     (folder / "revocations").write_text(newest)
     await enter(Authority(folder))
-    changed = asyncio.Event()
     for text in (older, enarmor(REVOCATIONS_TITLE, backup.encode())):
-        async with asyncio.timeout(60), DirectoryWatch(str(folder), changed.set):
-            (folder / "revocations").write_text(text)
-            while (folder / "revocations").read_text() != newest:
-                await changed.wait()
-                changed.clear()
+        (folder / "revocations").write_text(text)
+        await until(lambda: (folder / "revocations").read_text() == newest)
         assert "is ignored because list 1 is in effect" in caplog.text
         caplog.clear()
 

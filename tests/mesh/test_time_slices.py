@@ -1,0 +1,140 @@
+"""Whatever a program works through without waiting, the event loop gets a pause after the program has blocked it."""
+
+import asyncio
+import time
+from itertools import pairwise
+
+import pytest
+
+import covey
+from covey.util import time_slices
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+
+COUNT = 6
+PAUSE = 0.03
+
+
+class Work:
+    """Blocks the event loop for longer than a time slice, and records when."""
+
+    def __init__(self):
+        self.spans = []
+
+    def __call__(self, _=None):
+        began = time.monotonic()
+        while time.monotonic() < began + 0.015:
+            pass
+        self.spans.append((began, time.monotonic()))
+
+    async def through(self, items, kind=object):
+        count = 0
+        async for item in items:
+            if isinstance(item, kind):
+                self()
+                count += 1
+                if count == COUNT:
+                    return
+
+    def count_pauses(self):
+        return sum(began - ended > 0.8 * PAUSE for (_, ended), (began, _) in pairwise(self.spans))
+
+
+async def subscription(node, other, work, **options):
+    async with node.subscribe("t/", own=True, **options) as messages:
+        for number in range(COUNT):
+            await node.publish(f"t/{number}", number)
+        await work.through(messages)
+
+
+async def fresh_messages(node, other, work):
+    await subscription(node, other, work, max_age=600)
+
+
+async def latest_messages(node, other, work):
+    await subscription(node, other, work, latest=True)
+
+
+async def three_readers(node, other, work):
+    await asyncio.gather(*(subscription(node, other, work) for _ in range(3)))
+
+
+async def callback(node, other, work):
+    async with node.subscribe("t", own=True).on_message(work):
+        await node.publish_many("t", range(COUNT))
+        await until(lambda: len(work.spans) == COUNT)
+
+
+async def events(node, other, work):
+    async with node.events() as stream:
+        for _ in range(COUNT):
+            await other.whisper(node.uuid, b"")
+        await work.through(stream, covey.Whisper)
+
+
+async def stream_reader(node, other, work):
+    async with other.serve("count", lambda _: iter(range(COUNT))), node.stream("count") as items:
+        first = await anext(items)
+        await until(lambda: len(items._inbox.items) == COUNT - 1)
+        work(first)
+        await work.through(items)
+
+
+async def job_results(node, other, work):
+    async def echo(call):
+        return call.value
+
+    async with other.serve("echo", echo, limit=20), node.map("echo", range(COUNT + 1)) as results:
+        await anext(results)
+        await until(lambda: len(results._results) == COUNT)
+        await work.through(results)
+
+
+async def plain_handler(node, other, work):
+    async with node.serve("work", work):
+        await asyncio.gather(*(other.call("work", timeout=60) for _ in range(COUNT)))
+
+
+async def plain_generator(node, other, work):
+    async with node.serve("work", lambda _: map(work, range(COUNT))), other.stream("work") as items:
+        assert len([item async for item in items]) == COUNT
+
+
+def sender(name, send):
+    async def run(node, other, work):
+        for _ in range(COUNT):
+            work()
+            await send(node, other)
+
+    return pytest.param(run, id=name)
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        subscription,
+        fresh_messages,
+        latest_messages,
+        three_readers,
+        callback,
+        events,
+        stream_reader,
+        job_results,
+        plain_generator,
+        sender("publish", lambda node, _: node.publish("t", 1)),
+        sender("whisper", lambda node, other: node.whisper(other.uuid, b"")),
+        sender("shout", lambda node, _: node.shout("group", b"")),
+        plain_handler,
+    ],
+)
+async def test_the_loop_gets_a_pause_after_a_long_block(enter, monkeypatch, program):
+    monkeypatch.setattr(time_slices, "_LONG_BLOCK", 0.001)
+    monkeypatch.setattr(time_slices, "_PAUSE_SHARE", 100)
+    monkeypatch.setattr(time_slices, "_MAX_PAUSE", PAUSE)
+    node, other = await enter("node"), await enter("other")
+    for one in (node, other):
+        await one.wait_for_peers(1, timeout=60)
+    work = Work()
+    await program(node, other, work)
+    assert work.count_pauses() >= 2
