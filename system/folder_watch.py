@@ -32,9 +32,7 @@ class FolderWatch(FileWatch):
 
     def __enter__(self) -> Self:
         super().__enter__()
-        if sys.platform == "linux":
-            self._library = ctypes.CDLL(None)
-            self._descriptor = self._library.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._descriptor = _open_inotify()
         if self._descriptor >= 0:
             self._loop.add_reader(self._descriptor, self._readable)
         return self
@@ -54,7 +52,7 @@ class FolderWatch(FileWatch):
 
     def _report(self) -> None:
         if self._descriptor >= 0:  # The path may lead to a new folder now.
-            number = self._library.inotify_add_watch(self._descriptor, os.fsencode(self._path), _EVENTS)
+            number = ctypes.CDLL(None).inotify_add_watch(self._descriptor, os.fsencode(self._path), _EVENTS)
             self._is_notified = number >= 0
         super()._report()
 
@@ -70,3 +68,11 @@ class FolderWatch(FileWatch):
             is_behind_link = os.path.realpath(self._path) != os.path.abspath(self._path)
             self._has_links = is_behind_link or any(map(os.path.islink, found))
         return found
+
+
+def _open_inotify() -> int:
+    """Return a new inotify descriptor, or -1 if there is none."""
+    if not sys.platform.startswith("linux"):
+        return -1
+    descriptor: int = ctypes.CDLL(None).inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+    return descriptor

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from covey.mesh.topics.log import cursor, log, recent
 from covey.mesh.topics.publishing import batching, recipient
-from covey.mesh.trust import directory_watch
+from covey.system import folder_watch
 
 from ..world.network import UDP
 from ..world.patching import Patches
@@ -166,7 +166,7 @@ class Layout:
 
 def limits(world, *, tight):
     """Return a context manager that sets limits. A few hundred messages overflow tight ones."""
-    values = [(directory_watch, "_POLL_INTERVAL", KEY_POLL_INTERVAL)]
+    values = [(folder_watch, "_INTERVAL", KEY_POLL_INTERVAL)]
     if tight:
         values += [
             (cursor, "MAX_QUEUED_BATCHES", 120),
