@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+import covey
 from tests.waiting import until
 
 pytestmark = pytest.mark.lan
@@ -113,3 +114,42 @@ async def test_unpaired_programs_advise_pairing_with_ipv6_alone(lan, home):
         host.shell("ip -4 addr flush dev eth0")
     agents = [await host.start([*COVEY, "agent"], env=home(host)) for host in hosts]
     await until(lambda: all("covey invite" in agent.errors() for agent in agents))
+
+
+THERMOMETER = """
+import sys
+import covey.blocking as covey
+
+with covey.Node("thermometer") as node:
+    node.publish("temp/kitchen", 21.5)
+print("looked by mDNS:", "zeroconf" in sys.modules)
+"""
+
+
+@pytest.mark.parametrize(
+    ("walled", "has_agent"), [("sensor", False), ("display", False), ("sensor", True), ("display", True)]
+)
+async def test_a_short_publisher_delivers_through_one_firewall(lan, home, tmp_path, walled, has_agent):
+    network = lan(["sensor", "display"])
+    sensor, display = network.hosts
+    network[walled].shell(FIREWALL)
+    secret = covey.Secret.generate()
+    for host in network.hosts:
+        folder = tmp_path / host.name / "covey" / "covey"
+        folder.mkdir(parents=True)
+        secret.save(folder / "secret")
+    subscriber = await display.start([*COVEY, "sub", "temp/"], env=home(display))
+    if has_agent:
+        agent = await sensor.start([*COVEY, "agent"], env=home(sensor))
+        await agent.read_until(f"tcp://{display.address}:")
+    else:
+        await until(lambda: ":5353 " in display.shell("ss -uln"))
+    await sensor.run([sys.executable, "-c", THERMOMETER], env=home(sensor))
+    await subscriber.read_until("21.5")
+
+
+@pytest.mark.parametrize("variables", [{}, {"COVEY_TRUST": "open"}], ids=["unpaired", "open"])
+async def test_a_short_publisher_that_is_not_paired_does_not_look_by_mdns(lan, home, variables):
+    (host,) = lan(1).hosts
+    done = await host.run([sys.executable, "-B", "-c", THERMOMETER], env=home(host) | variables)
+    assert done.output == "looked by mDNS: False\n"
