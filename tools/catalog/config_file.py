@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -10,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from covey.errors import OptionError, PermissionDenied, UsageError
+from covey.files.wire import checked_inbox, inbox_service, relay_service
 from covey.mesh.catalog.instance import checked_tags
 from covey.mesh.catalog.offer import OfferSettings, offer_settings, require_permission
 from covey.mesh.catalog.wire import MAX_REASON, PREFIX, printable_reason
@@ -26,6 +28,7 @@ _SECTIONS: Final = {
     "maintenance": str,
     "offer": dict[str, Any],
     "serve": dict[str, Any],
+    "receive": dict[str, Any],
 }
 _OFFER_KEYS: Final = {
     "port": int,
@@ -70,6 +73,8 @@ class AgentConfig(Value):
     """The program that answers each service."""
     maintenance: str = ""
     """Why the ports and services are withdrawn; empty if they are not."""
+    inboxes: Mapping[str, str] = msgspec.field(default_factory=dict)
+    """The folder of each inbox for `covey send`."""
 
 
 class _Invalid(Exception):
@@ -122,7 +127,22 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
                 raise OptionError("name", "this name is reserved for ports; write [offer.NAME] instead")
             require_permission(permissions, checked_service(name))
             programs[name] = found_program(msgspec.convert(program, tuple[str, ...]))
-    return AgentConfig(tags, offers, programs, _maintenance(sections.get("maintenance", "")))
+    inboxes = {
+        name: _inbox(name, folder, permissions) for name, folder in sections.get("receive", {}).items()
+    }
+    return AgentConfig(tags, offers, programs, _maintenance(sections.get("maintenance", "")), inboxes)
+
+
+def _inbox(name: str, folder: object, permissions: Permissions) -> str:
+    with _at("receive", name, example=f'{name} = "/srv/{name}"'):
+        path = msgspec.convert(folder, str)
+        if not os.path.isabs(path) or "\0" in path:
+            raise OptionError(
+                "name", _MISPLACED if name == "maintenance" else "needs the absolute path of a folder"
+            )
+        require_permission(permissions, inbox_service(checked_inbox(name)))
+        require_permission(permissions, relay_service(name))
+    return path
 
 
 def _maintenance(text: str) -> str:

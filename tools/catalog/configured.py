@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
+from msgspec.structs import replace
+
 from covey.errors import CoveyError, OptionError, ResourceError
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.catalog.wire import maintenance_text
@@ -21,6 +23,7 @@ from covey.util.native import to_thread
 from covey.util.unexpected import keep_running, stop_task
 
 from .config_file import MAX_FILE_SIZE, AgentConfig, parse_config
+from .inboxes import Inboxes
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -62,6 +65,7 @@ class Configured:
         self._offers: dict[tuple[str, str, int], Offer] = {}
         self._servings: dict[str, Serving] = {}
         self._programs: dict[str, tuple[str, ...]] = {}
+        self._inboxes = Inboxes(node)
         self._task: asyncio.Task[None] | None = None
         self._is_reload_requested = False
         self._watch = FileWatch([] if file is None else [file], interval, settle_time=interval)
@@ -86,9 +90,10 @@ class Configured:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Stop watching the file. The offers end with the node, in one step."""
+        """Stop watching the file, and close the inboxes. The offers end with the node, in one step."""
         if self._task is not None:
             await stop_task(self._task)
+        await self._inboxes.apply({})
 
     async def drain(self) -> None:
         """Withdraw the services ahead of the node, and let their running calls finish."""
@@ -194,6 +199,7 @@ class Configured:
         self._programs = dict(config.programs)
         await self._apply_offers({settings.key: settings for settings in config.offers})
         self._start_services()
+        await self._inboxes.apply({} if config.maintenance else config.inboxes)
         self._set_maintenance(config.maintenance)
 
     def _set_maintenance(self, reason: str) -> None:
@@ -243,7 +249,7 @@ def _combined(fixed: AgentConfig, config: AgentConfig, other_services: int = 0) 
     if other_services + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
         limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
         raise OptionError("config", f"an agent can have at most {limits}")
-    return AgentConfig(tuple(sorted(tags)), tuple(offers.values()), config.programs, config.maintenance)
+    return replace(config, tags=tuple(sorted(tags)), offers=tuple(offers.values()))
 
 
 def _read(file: str) -> bytes:
