@@ -106,7 +106,7 @@ class Broker:
         report: counts and reports refusals in a protected mesh.
 
     Attributes:
-        uuid: that of its node.
+        uuid: the uuid of the broker's node.
         connections: all open connections.
         throttled: the connections that are not read until the mesh has caught up.
     """
@@ -160,13 +160,13 @@ class Broker:
     def write(self) -> None:
         """Write the first output of an event loop iteration at once, and the rest together at its end.
 
-        This way a lone message is not delayed, and busy connections need fewer system calls.
+        A lone message thus is not delayed, and busy connections need fewer system calls.
         """
         if self._unwritten and not self._has_written:
             self._has_written = True
             self._loop.call_soon(self._end_iteration)
             self._write_all()
-        # Shedding ends connections and sessions, so it waits until the caller has finished with them.
+        # Shed in a later callback, because shedding ends connections and sessions that the caller may still be using.
         if self.accounts.queue_bytes > MAX_QUEUE_BYTES and not self._is_shedding:
             self._is_shedding = True
             self._loop.call_soon(self._shed)
@@ -272,7 +272,7 @@ class Broker:
                 finally:
                     self._requests.pop(interruption, None)
         except TimeoutError:
-            if not interruption.expired():  # The timeout is the body's own.
+            if not interruption.expired():  # The body has raised a timeout of its own.
                 raise
             raise PacketRefused(NOT_AUTHORIZED, "the guest was revoked, or has expired") from None
 

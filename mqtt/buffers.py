@@ -2,7 +2,7 @@
 
 Buffers drain without notification, so they are remeasured whenever enough traffic has passed to fill them. While
 they are full, messages wait in the sessions, where one copy serves all subscribers. Clients are disconnected only if
-they hold others up by not reading, or if the buffers keep growing anyway.
+they delay others by not reading, or if the buffers keep growing anyway.
 """
 
 from __future__ import annotations

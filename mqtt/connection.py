@@ -77,7 +77,7 @@ from .sessions.session import ClientSession, Subscription
 _log = get_logger(__name__)
 CONNECT_TIMEOUT = 10.0
 """Seconds from the start of a connection until CONNECT must be complete. That allows for TLS on a slow device, and an
-unauthenticated host cannot hold its place for longer."""
+unauthenticated host cannot occupy a connection for longer."""
 _WRITE_BUFFER = 4 << 20
 """Bytes in the transport's buffer above which messages wait in the session instead. There, the oldest can still be
 dropped and counted."""
@@ -148,7 +148,7 @@ class ClientConnection(asyncio.Protocol):
         self._replays: deque[Subscription] = deque()
         """New subscriptions that have not received their retained messages yet."""
         self._deferred: deque[Subscription] = deque()
-        """Those that first get the values that programs keep, because these may be newer."""
+        """New subscriptions whose retained messages wait for a lookup, because programs may keep newer values."""
         self._output: list[bytes] = []
         self._output_size = 0
         self._unread_replies = 0
@@ -252,7 +252,7 @@ class ClientConnection(asyncio.Protocol):
         return size + self._output_size
 
     def has_room(self, size: int) -> bool:
-        """Whether it accepts messages with `size` bytes of payload. If not, it flushes the session later."""
+        """Whether the connection accepts `size` bytes of payload now. If not, it flushes the session later."""
         if self._buffers.is_full and not self._buffers.admits(self, size):
             return False
         return not self.is_congested
@@ -275,7 +275,7 @@ class ClientConnection(asyncio.Protocol):
             self._broker.write_later(self)
         self._output.append(data)
         self._output_size += len(data)
-        if self._output_size > _CHUNK:  # Only the transport notices congestion.
+        if self._output_size > _CHUNK:  # Write early, because only the transport can report congestion.
             self.write_now()
         self._buffers.headroom -= len(data)
         if self._buffers.headroom < 0:
@@ -341,7 +341,7 @@ class ClientConnection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
             self._task = None
-            if self._is_lost:  # `connection_lost` has left this to the task.
+            if self._is_lost:  # `connection_lost` has left the removal to the task, which is now cancelled.
                 self._broker.connections.discard(self)
         session = self.session
         # After a takeover, the session belongs to the new connection.
@@ -389,7 +389,7 @@ class ClientConnection(asyncio.Protocol):
         self._buffers.headroom -= len(data)
         if self._buffers.headroom < 0:
             self._buffers.measure()
-        # This comes after parsing, so that the data that completes a valid CONNECT is not charged.
+        # Charge only after parsing, so that the data that completes a valid CONNECT does not count.
         if not self.is_authenticated:
             has_room = self.charge(len(data))
             if not has_room:
@@ -436,7 +436,7 @@ class ClientConnection(asyncio.Protocol):
             self._packets = self._reader.read(self._input.popleft())
         elif self._deferred and not _is_subscribe(incoming):
             # Consecutive SUBSCRIBE packets share one lookup.
-            if incoming:  # It is put back, and handled after the retained messages.
+            if incoming:  # Put the packet back, to be handled after the retained messages.
                 self._packets = chain([incoming], self._packets)
             self._wait_for(self._replay_deferred())
         elif incoming is not None:
@@ -531,7 +531,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _handle_connect(self, content: bytes) -> None:
         broker = self._broker
-        self._version = read_version(content)  # From now on, a refusal is answered.
+        self._version = read_version(content)  # With a known version, `_refuse` can answer with CONNACK.
         request = read_connect(content, broker.limits.expiry)
         if request.method:
             raise PacketRefused(BAD_METHOD, f"it requests the authentication method {request.method[:40]!r}")
@@ -629,7 +629,7 @@ class ClientConnection(asyncio.Protocol):
         batch = published.batch
         identifiers = published.identifiers
         if batch.qos == 2:
-            # Any of them may be a retransmission, so they cannot be published as one batch.
+            # Publish messages with QoS 2 one by one, because any of them may be a retransmission.
             for payload, identifier in zip(batch.payloads, identifiers, strict=True):
                 self._publish_once(session, batch.with_payloads([payload]), int.from_bytes(identifier))
             return

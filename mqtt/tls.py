@@ -204,7 +204,7 @@ def _certificates_in(path: str) -> str:
     """Return a file's certificates in strict PEM format. Pasting may indent, join or escape their lines."""
     strict = []
     for body in _PEM_CERTIFICATE.findall(_read(path)):
-        with suppress(ValueError):  # It is no Base64.
+        with suppress(ValueError):  # Skip a block that is not valid Base64.
             strict.append(ssl.DER_cert_to_PEM_cert(b64decode(_ESCAPED_NEWLINE.sub(b"", body))))
     return "".join(strict)
 

@@ -53,7 +53,7 @@ class _HandshakeLimits:
         while at + _HELLO_HEADERS.size <= len(data) and len(self._fits) < 2:
             kind, size, message = _HELLO_HEADERS.unpack_from(data, at)
             if kind == HANDSHAKE_RECORD:
-                if self._message_left <= 0:  # Otherwise, this record continues a fragmented message.
+                if self._message_left <= 0:  # A new message begins; other records continue a fragmented one.
                     length = message & 0xFFFFFF  # The first byte is the message's type.
                     has_whole_header = size >= _MESSAGE_HEADER_SIZE
                     self._fits.append(has_whole_header and length <= _RECORD_SIZE)

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
 MAX_WAIT = 120.0
-"""Seconds for which a message may wait, in either direction. After that it is dropped, since it may be a command."""
+"""Seconds for which a message may wait, in either direction. An older one is dropped, because it may be a command that
+must not run late."""
 MAX_BYTES = 64 << 20
 """The memory for the messages that wait."""
 _HIGH_WATER_MARK = 256 << 10
@@ -27,11 +28,11 @@ class Waiting(NamedTuple):
 
     message: TopicMessage[Any]
     deadline: float
-    """The monotonic time at which it is too old."""
+    """The monotonic time at which the message is dropped as too old."""
     size: int
-    """Its memory, in bytes."""
+    """The message's memory, in bytes."""
     disconnects: int = 0
-    """How many connections have ended with it as the first unacknowledged message."""
+    """How many connections have ended while this was the oldest unacknowledged message."""
 
 
 class Backlog:
@@ -48,7 +49,7 @@ class Backlog:
         self.filled = asyncio.Event()
         """Set while messages wait."""
         self.emptied = asyncio.Event()
-        """Set while none does."""
+        """Set while no message waits."""
         self.emptied.set()
 
     def __len__(self) -> int:
@@ -59,7 +60,7 @@ class Backlog:
 
     @property
     def is_long(self) -> bool:
-        """Whether it holds enough messages to keep a connection busy."""
+        """Whether the queue has enough messages to keep a connection busy."""
         return self._bytes > _HIGH_WATER_MARK
 
     @property

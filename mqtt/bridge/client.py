@@ -47,7 +47,7 @@ _MESSAGE_OVERHEAD = 2000
 """Memory overhead of paho's objects per message, in bytes."""
 _MAX_PACKET = (1 << 28) - 1
 _UNUSED_FILTER = "covey/none"
-"""Unsubscribing from it makes a round trip that changes nothing."""
+"""A filter that the bridge never subscribes to. Unsubscribing from it makes a round trip that changes nothing."""
 
 
 class Outgoing(NamedTuple):
@@ -57,7 +57,7 @@ class Outgoing(NamedTuple):
     payload: bytes
     retain: bool
     properties: bytes
-    """Encoded, without their length."""
+    """The encoded properties, without their length prefix."""
     source: Waiting | None = None
     """What to queue again if the connection ends before the acknowledgement."""
 
@@ -75,7 +75,7 @@ class _Request(NamedTuple):
 
     reply: asyncio.Future[str]
     repeat: Callable[[], int | None] | None
-    """For a SUBSCRIBE, sends it again and returns the packet identifier."""
+    """A function that sends the SUBSCRIBE again and returns the packet identifier; None for an UNSUBSCRIBE."""
 
 
 class _EncodedProperties(Properties):
@@ -139,12 +139,12 @@ class BrokerClient:
 
     Attributes:
         can_retain: whether the broker supports retained messages.
-        has_subscription_ids: whether it supports Subscription Identifiers.
-        max_packet: the largest packet that it accepts, in bytes.
-        node: the uuid of its node in hex, if it is a covey broker; otherwise empty.
-        in_flight: messages that it has not acknowledged, oldest first, by packet identifier.
-        is_resumed: whether it has kept the session of an earlier connection.
-        heard_at: the monotonic time of its last packet; None before CONNACK.
+        has_subscription_ids: whether the broker supports Subscription Identifiers.
+        max_packet: the largest packet that the broker accepts, in bytes.
+        node: the uuid of the broker's node in hex, if it is a covey broker; otherwise empty.
+        in_flight: messages that the broker has not acknowledged, oldest first, by packet identifier.
+        is_resumed: whether the broker has kept the session of an earlier connection.
+        heard_at: the monotonic time of the broker's last packet; None before CONNACK.
     """
 
     def __init__(
@@ -209,7 +209,7 @@ class BrokerClient:
             with self._inbox_changed:
                 self._is_closed = True
                 self._inbox_changed.notify()
-            self._acknowledged.set()  # This ends `wait_writable`.
+            self._acknowledged.set()  # Wake the callers of `wait_writable`, which then return False.
             has_opened = opening.done() and not opening.cancelled() and opening.exception() is None
             if has_opened:
                 self._paho.disconnect()
@@ -223,7 +223,7 @@ class BrokerClient:
         """Wait for CONNACK.
 
         Raises:
-            ConnectionError: it does not arrive in time.
+            ConnectionError: CONNACK does not arrive in time.
         """
         try:
             async with timers.timeout(_CONNECT_TIMEOUT):
@@ -244,7 +244,7 @@ class BrokerClient:
         The answer to a later round trip proves that the broker has read the earlier packets.
 
         Raises:
-            ConnectionError: it does not answer that either.
+            ConnectionError: the broker does not answer that round trip either.
         """
         await self.wait_connected()
         while True:
@@ -339,7 +339,7 @@ class BrokerClient:
         self._bytes_in_flight += len(message.payload)
 
     def _expect(self, identifier: int | None, request: _Request) -> asyncio.Future[str]:
-        if identifier is not None:  # Otherwise the connection has ended, and `run` is about to raise.
+        if identifier is not None:  # Without an identifier, the connection has ended, and `run` raises.
             self._requests[identifier] = request
         return request.reply
 
@@ -355,7 +355,8 @@ class BrokerClient:
             self._inbox_changed.notify()
         for handler, arguments in inbox:
             if self.heard_at is not None and time.monotonic() - self.heard_at > MAX_WAIT:
-                # This process was paused, so the socket holds old messages.
+                # This process was suspended, and the socket's buffer may contain commands that are now too old. Drop
+                # the connection instead of importing them.
                 raise ConnectionError(f"nothing was read from it for {MAX_WAIT:.0f} s")
             result = handler(*arguments)
             if result is not None:

@@ -29,11 +29,11 @@ def default_client_id(*settings: object) -> str:
 def _stored_token() -> bytes:
     try:
         path = Path(state_path(_FILE))
-        with suppress(KeyFileError):  # It usually exists.
+        with suppress(KeyFileError):  # The file usually exists already.
             write_key_file(path, secrets.token_hex(16) + "\n", secret=False, overwrite=False)
         return path.read_bytes()
     except (OSError, KeyFileError):
-        # A service may have no writable folder. This identifier lasts as long as its network namespace.
+        # A service may have no writable folder. The fallback stays the same as long as the network namespace exists.
         return machine_id().encode()
 
 

@@ -22,7 +22,7 @@ _MAX_BACKLOG_BYTES = 64 << 20
 """Maximum bytes of changes queued for one broker. Beyond that they are dropped, and the broker requests the whole
 state."""
 _MAX_WILL_BYTES = 64 << 20
-"""Memory limit for the wills of one other broker. Each broker holds those of all others, and clients choose their
+"""Memory limit for the wills of one other broker. Each broker stores the wills of all others, and clients choose their
 size."""
 
 
@@ -30,14 +30,14 @@ class OtherBroker:
     """Another broker, and the changes queued for it.
 
     Attributes:
-        peer: its node.
+        peer: the other broker's node.
         groups: the shared subscriptions for which it has clients, with what those clients may read.
         connected: the same for its connected clients.
         wills: the wills to retain if it dies, keyed by topic.
         shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
             never seems newer than a later one here.
-        date_shift: the same without that bias, for the dates of retained messages.
-        lock: held while its whole state is read, so that changes are applied afterwards.
+        date_shift: like `shift`, but without that bias, for the dates of retained messages.
+        lock: locked while its whole state is read, so that changes are applied afterwards.
         snapshot: this broker's state, while the other one reads it page by page.
         needs_catch_up: set when this broker must read its whole state.
         has_news: set when an update must be sent to it, even an empty one.
@@ -89,7 +89,7 @@ class OtherBroker:
         return page
 
     def read_clock(self, its_time: float, asked: float, answered: float) -> None:
-        """Estimate the shifts from a time that it has read between two times of this machine."""
+        """Estimate the shifts from the other broker's time, which it has read between `asked` and `answered`."""
         self.shift = asked - its_time
         # Most clocks agree, and a slow answer must not move a value's date behind that of an older one.
         self.date_shift = min(max(0.0, self.shift), answered - its_time)
@@ -116,18 +116,18 @@ class OtherBrokers(dict[UUID, OtherBroker]):
         self._own = own
 
     def broadcast(self, statement: Statement) -> None:
-        """Queue a change for all of them."""
+        """Queue a change for all other brokers."""
         for other in self.values():
             other.enqueue(statement)
 
     def groups_changed(self) -> None:
-        """Let the next update to each of them list this broker's shared subscriptions."""
+        """Let the next update to each broker list this broker's shared subscriptions."""
         for other in self.values():
             other.groups_changed = True
             other.enqueue()
 
     def clock_changed(self) -> None:
-        """Make each of them read this broker's state and clock again. The answers show this broker their clocks."""
+        """Make the other brokers read this one's state and clock again. Their answers contain their own clocks."""
         for other in self.values():
             other.has_gap = True
             other.enqueue()
@@ -144,7 +144,7 @@ class OtherBrokers(dict[UUID, OtherBroker]):
         rivals = {uuid: other for uuid, other in self.items() if _has_reader(other.groups, key, topic)}
         if not rivals:
             return True
-        if topic.startswith(RESERVED):  # Such a message never reaches the other brokers.
+        if topic.startswith(RESERVED):  # Messages on reserved topics never reach the other brokers.
             return True
         if batch.origin is not None:
             publisher, _ = batch.origin

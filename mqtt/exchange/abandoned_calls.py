@@ -12,7 +12,7 @@ from ..sessions.session import ClientSession
 class _Call(NamedTuple):
     service: str
     number: int
-    """Its position in the order in which calls were sent."""
+    """The call's position in the order in which calls were sent."""
     timer: asyncio.TimerHandle
 
 
@@ -28,7 +28,7 @@ class AbandonedCalls:
         self._lifetime = lifetime
         self._released = released
         self._calls: dict[ClientSession, dict[str, _Call]] = {}
-        """By client, and by the last level of their topic."""
+        """The calls by client, and by the last level of their topic."""
 
     def total(self, session: ClientSession) -> int:
         """Return the number of a client's calls."""
@@ -44,7 +44,7 @@ class AbandonedCalls:
         self._calls.setdefault(session, {})[label] = _Call(service, number, timer)
 
     def note_answer(self, session: ClientSession, service: str, number: int) -> None:
-        """Release the calls up to one that a client has answered. It has skipped them, or they hold nothing up."""
+        """Stop counting the calls up to one that a client has answered, because they no longer keep it busy."""
         for label, call in list(self._calls.get(session, {}).items()):
             if call.service == service and call.number <= number:
                 self._remove(session, label)

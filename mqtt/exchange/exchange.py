@@ -95,8 +95,9 @@ class Exchange:
             gets_kept_values = False
             if is_new_filter:
                 gets_kept_values = self.ingress.add(topic_filter)
-            # A node subscription gets the kept values only once, so later subscribers need a lookup. So does one whose
-            # retained messages may be outdated, because only a lookup tells when the keepers have answered.
+            # A subscription in the mesh gets the kept values only when it opens, so clients that share it later need a
+            # lookup. A client whose retained messages may be outdated needs one too, because only a lookup tells when
+            # the keepers have answered.
             if wants_retained and (not gets_kept_values or self.may_be_superseded(subscription)):
                 self.ingress.look_up(topic_filter)
         return subscription if wants_retained else None
@@ -106,7 +107,8 @@ class Exchange:
     ) -> None:
         """Restore subscriptions from another broker or the file; they pass the same checks as those of a client.
 
-        They get no replay of this broker's retained messages. Those in `without_retained` get no kept values either.
+        Restored subscriptions get no replay of this broker's retained messages. The filters in `without_retained` get
+        no kept values either.
         """
         for name, options in wants.items():
             handling = NEVER_RETAINED if name in without_retained else ALWAYS_RETAINED
@@ -145,7 +147,8 @@ class Exchange:
                 self.services.subscribers_changed(subscription.filter)
             if subscription.options.group:
                 self._brokers.groups_changed()
-        # This comes second, so that a service is withdrawn before failed calls make room for its queued ones.
+        # Fail the client's calls only now. If its service were still offered, the freed slots would admit queued calls,
+        # which would fail too.
         if session.outlet is None:
             self.services.client_left(session)
 

@@ -17,7 +17,7 @@ from ..protocol.messages import Batch
 from ..sessions.session import ClientRoute, ClientSession
 
 _MAX_HELD_BYTES = 128 << 20
-"""Beyond this, the held messages are delivered ahead of their turn. Each counts once for every client."""
+"""Memory limit for deferred messages, each counted once per client. Beyond it, they are delivered out of order."""
 
 Cover = TypeVar("Cover", bound=Hashable)
 
@@ -31,7 +31,7 @@ class _Held(NamedTuple):
 
 
 class ClientOrder(Generic[Cover]):
-    """Holds back messages for the clients whose covers are behind.
+    """Defers messages for the clients whose covers are behind.
 
     Args:
         clients_of: returns the sessions that rely on a cover.
@@ -67,9 +67,9 @@ class ClientOrder(Generic[Cover]):
         self.deliver_due()
 
     def deliver(self, publisher: UUID, published: int, batch: Batch, route: ClientRoute) -> None:
-        """Deliver a message, or hold it back until `deliver_due` if an earlier one may still come for its client."""
+        """Deliver a message, or defer it until `deliver_due` if an earlier one may still come for its client."""
         key = publisher, route.session
-        # A message must not overtake those that are held, even if its client no longer waits for a cover.
+        # A message must not overtake deferred ones, even if its client no longer waits for a cover.
         if key not in self._held and self._due_until(*key) == inf:
             route.session.deliver(batch, route)
             return
@@ -77,7 +77,7 @@ class ClientOrder(Generic[Cover]):
         self._size += batch.memory
 
     def deliver_due(self) -> None:
-        """Deliver the held messages that no earlier one can follow any more."""
+        """Deliver the deferred messages that no earlier one can follow any more."""
         for key in [*self._held]:
             self._deliver_until(key, self._due_until(*key))
         if self._size > _MAX_HELD_BYTES:
@@ -85,7 +85,7 @@ class ClientOrder(Generic[Cover]):
                 self._deliver_until(key, inf)
 
     def release(self, session: ClientSession) -> None:
-        """Deliver all that is held for a session, because it ends or moves."""
+        """Deliver all deferred messages of a session, because it ends or moves."""
         for publisher in self.behind.copy():
             self._deliver_until((publisher, session), inf)
 

@@ -71,8 +71,8 @@ CALL_TIMEOUT = 30.0
 """Seconds that a call from or to a client may take, unless its caller has set a timeout. A device that never answers
 would otherwise keep its place among `MAX_CALLS` for ever."""
 _MAX_BACKLOG = 16
-"""A client that has missed a timeout gets no further call of that service while it has this many. That is the default
-`limit` of a service."""
+"""A client that has let a call time out gets no further call of that service while this many are unanswered. The number
+is the default `limit` of a service."""
 _TIMEOUT_MARGIN = 0.1
 """Seconds by which the broker's timeout follows the caller's, so that the node ends the call first."""
 _SENT_POLL_INTERVAL = 0.02
@@ -86,9 +86,9 @@ class _Offer(NamedTuple):
     """A service of clients."""
 
     task: asyncio.Task[None]
-    """Offers it in the mesh."""
+    """The task that offers the service in the mesh."""
     changed: asyncio.Event
-    """Set when its providers change."""
+    """Set when the clients that provide the service change."""
 
 
 class _Question(NamedTuple):
@@ -134,7 +134,7 @@ class Services:
 
     Args:
         node: a running member of the mesh.
-        router: holds the subscriptions of callers and providers.
+        router: has the subscriptions of callers and providers.
         drain_time: seconds for which running calls may finish when the broker stops.
         write: flushes the pending packets.
     """
@@ -250,7 +250,7 @@ class Services:
         )
 
     async def _call(self, request: Batch) -> Any:
-        """Like `stream`, for an MQTT client. It can get only one answer, so a service that streams refuses it."""
+        """Like `stream`, for an MQTT client. MQTT carries one answer, so a service that streams refuses the call."""
         service = called_service(request.topic)
         encoding, data = _content_of(request, "any")
         properties = call_properties(request.properties)
@@ -372,7 +372,7 @@ class Services:
             data = exact_payload(call.encoding, call.data)
         except InvalidValue as error:
             raise ServiceError(f"the request cannot be passed to an MQTT client: {error}") from None
-        # The node ends a call when its caller's timeout has passed, and that must come first.
+        # Add a margin, so that the node ends the call first, and the caller gets a timeout instead of a `ServiceError`.
         timeout = CALL_TIMEOUT if call.remaining is None else call.remaining + _TIMEOUT_MARGIN
         return await self._ask(service, data, call.properties, timeout)
 
@@ -457,7 +457,7 @@ class Services:
         self._abandoned.remove_client(session)
         if session not in self._asked:
             return
-        # A persistent session would deliver them when the client returns, long after their callers have given up.
+        # Withdraw the queued calls, or a persistent session would deliver them long after their callers have given up.
         session.withdraw(lambda batch: batch.topic.startswith(SERVE))
         for question in self._asked.pop(session).values():
             if not question.answer.done():
@@ -470,7 +470,7 @@ class Services:
     async def drain(self) -> None:
         """Withdraw the services of clients, refuse new calls, and let the running ones finish in both directions.
 
-        Cancel: they are cancelled at once.
+        Cancel: the running calls are cancelled at once.
         """
         if self._is_draining:
             return

@@ -10,12 +10,13 @@ import math
 from typing import Final, NewType
 
 StatementTime = NewType("StatementTime", float)
-"""Orders the changes of one topic among brokers, and is called `at`. It is Unix time by the clock of the broker that
-made the change, advanced past the changes that this broker knew. It is never converted, so all brokers agree on it."""
+"""The time that orders the changes of one topic among brokers; variables call it `at`. It is Unix time by the clock of
+the broker that made the change, advanced past the changes that this broker knew. It is never converted, so all brokers
+agree on it."""
 Date = NewType("Date", float)
-"""Unix time by this machine's clock, like `TopicMessage.sent`. It ranks a message among the values of the mesh."""
+"""Unix time by this machine's clock, like `TopicMessage.sent`, which ranks a message among the values of the mesh."""
 SenderDate = NewType("SenderDate", float)
-"""A date in a statement. It is by its sender's clock, and `Retained.dating` converts it."""
+"""A `Date` by the clock of another broker, as in its statements. `Retained.dating` converts it."""
 Origin = NewType("Origin", float)
 """The timestamp of the program's value that a message is a copy of, in seconds. It only identifies that value."""
 Timestamp = NewType("Timestamp", int)
@@ -64,7 +65,8 @@ def is_amendment(at: StatementTime, *, of: StatementTime) -> bool:
 def time_of_will(replaced: StatementTime) -> StatementTime:
     """Return the time of the presumed will that replaces a change.
 
-    It is earlier, so that a broker which was only cut off refutes the will by repeating that change.
+    The will gets an earlier time than that change, so that a broker which was only cut off refutes the will by
+    repeating the change.
     """
     return StatementTime(replaced - _HALF_TICK)
 

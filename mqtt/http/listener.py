@@ -1,7 +1,7 @@
 """Serves HTTP and HTTPS on one port, and limits the resources of unauthenticated connections.
 
-Such a connection gets a deadline, a header size limit, and one request. A handler lifts the deadline and allows
-further requests with `HttpConnection.admit`; the header size limit applies to every request.
+An unauthenticated connection gets a deadline, a header size limit, and one request. A handler lifts the deadline and
+allows further requests with `HttpConnection.admit`; the header size limit applies to every request.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _IDLE_TIMEOUT = 75.0
 _SHUTDOWN_TIMEOUT = 0.2
 MAX_HEADER_SIZE = 32 << 10
 UNBUFFERED = {"X-Accel-Buffering": "no"}
-"""The header of an event stream without which nginx, as a reverse proxy, holds events back until its buffer is full."""
+"""The header of an event stream without which nginx, as a reverse proxy, delays events until its buffer is full."""
 
 _log = get_logger(__name__)
 # aiohttp logs a traceback for each malformed request, which would let anybody fill the log.

@@ -101,7 +101,7 @@ class _WebSocketTransport:
     def keep_paused(self) -> None:
         """Pause reading again if aiohttp's own flow control has resumed it.
 
-        Frames that have already arrived are not held back: aiohttp discards them when the connection ends.
+        Frames that have already arrived are still handled, because aiohttp discards them when the connection ends.
         """
         if self._is_reading_paused and self._transport is not None and self._transport.is_reading():
             self._transport.pause_reading()
@@ -145,7 +145,7 @@ class _WebSocketTransport:
         if not self._is_closing:
             self._is_closing = True
             self.resume_reading()
-            self._queue.put_nowait(b"")  # This ends `send`, after the data that is queued.
+            self._queue.put_nowait(b"")  # Empty data ends `send`, after what is queued.
             asyncio.get_running_loop().call_later(_CLOSE_TIMEOUT, self.abort)
 
     def abort(self) -> None:

@@ -16,7 +16,7 @@ STATUS: Final = "$SYS/"
 BRIDGE_STATE: Final = "$SYS/broker/connection/"
 """mosquitto bridges publish their state here by default, including as a will. This broker does not forward it."""
 INTERNAL: Final = "$covey/"
-"""The prefix of the topics and services that members use among themselves. They are not for clients."""
+"""The prefix of the topics and services that members use among themselves. Clients cannot use them."""
 _SHARE: Final = "$share/"
 RESERVED: Final = (CALL, ANSWER, ERROR, SERVE, STATUS, _SHARE, INTERNAL)
 """Prefixes of topics that have a meaning to the broker, and do not pass between clients and the mesh."""
@@ -103,7 +103,7 @@ def pattern_of(name: str) -> str:
         elif level == "+" or "*" in level:
             levels[index] = "*"
     if "*" not in "".join(levels):
-        levels.append("**")  # This matches the topic itself, too.
+        levels.append("**")  # `a/**` also matches the topic `a` itself.
     pattern = "/".join(levels)
     if len(pattern.encode()) <= _MAX_PATTERN:
         return pattern
@@ -118,9 +118,9 @@ def _first_wildcard(name: str) -> int:
 def explicit_prefix(pattern: str) -> str:
     """Return a pattern for all topics with a prefix, even if that ends inside a level."""
     if "*" in pattern:
-        return pattern  # It is not a plain prefix.
+        return pattern  # A pattern with wildcards is no plain prefix.
     if not pattern or pattern.endswith("/"):
-        return pattern  # It covers whole levels.
+        return pattern  # The prefix ends at the border of a level already.
     explicit = f"{pattern}*/**"
     if len(explicit.encode()) > _MAX_PATTERN:
         return pattern[: pattern.rfind("/") + 1]
@@ -132,7 +132,7 @@ def includes(wide: Levels, narrow: Levels) -> bool:
     for level, other in zip(wide, narrow, strict=False):
         if level == "#":
             return True
-        if other == "#":  # Even `+` covers only one of its levels.
+        if other == "#":  # `#` matches several levels, whereas even `+` matches only one.
             return False
         if level not in (other, "+"):
             return False
@@ -242,7 +242,8 @@ class LevelTree(Generic[T]):
                 for part, below in level.items():
                     if part is None:  # This key holds the level's own value.
                         continue
-                    if is_root and part.startswith("$"):  # MQTT hides these from a leading wildcard.
+                    if is_root and part.startswith("$"):
+                        # A leading wildcard matches no topic that begins with $.
                         continue
                     stack.append((below, following))
             elif wanted is not None and wanted in level:

@@ -41,7 +41,7 @@ class Batch:
     Attributes:
         payload_size: total size of the payloads in bytes.
         holders: number of queues that refer to the batch.
-        serial: its number in the broker's file; 0 until it is written.
+        serial: the batch's number in the broker's file; 0 until it is written.
         served: the tags of the shared subscriptions in which a member has received the messages.
     """
 
@@ -205,7 +205,7 @@ class Batch:
         return b"".join(parts)
 
     def clear_cache(self) -> None:
-        """Release the encoded packets. They are copies that `memory` does not count."""
+        """Release the encoded packets, which are copies that `memory` does not count."""
         self._heads.clear()
         self._encoded.clear()
 

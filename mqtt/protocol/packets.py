@@ -103,7 +103,7 @@ OF_CONNECT: Final = frozenset(
 )
 """The properties that each packet may have."""
 _NOT_FORWARDED: Final = frozenset((ALIAS, EXPIRY, SUBSCRIPTION_ID, WILL_DELAY))
-"""These apply to one connection or change on the way, so subscribers do not get them as they were published."""
+"""Properties that apply to one connection or change on the way. Subscribers do not get them as they were published."""
 _NOT_ZERO: Final = frozenset((RECEIVE_MAX, PACKET_MAX, SUBSCRIPTION_ID))
 _ACK_CODES: Final = {
     PUBACK: frozenset((0, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99)),
@@ -225,7 +225,7 @@ def read_properties(
         value, at = _read_value(data, at + 1, end, number)
         if number not in allowed:
             raise PacketRefused(wrong, f"property {number:#x} does not belong to this packet")
-        if number == USER:  # This is the only one that a client may repeat.
+        if number == USER:  # A client may repeat only user properties.
             found.setdefault(USER, []).append(value)
         elif number in found:
             raise PacketRefused(PROTOCOL_ERROR, f"property {number:#x} is repeated")

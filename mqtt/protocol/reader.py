@@ -58,7 +58,7 @@ class OtherPacket(NamedTuple):
     """Any other packet."""
 
     first: int
-    """Its first byte."""
+    """The packet's first byte, with its type and flags."""
     content: bytes
 
 
@@ -100,7 +100,7 @@ class PacketReader:
             begin = at + 2
             if size > 127:  # The length has more than one byte.
                 size, begin = read_varint(data, at + 1)
-                if size < 0:  # The rest of it has not arrived yet.
+                if size < 0:  # The rest of the length has not arrived yet.
                     break
             if size > self.max_packet:
                 raise PacketRefused(TOO_LARGE, f"a packet of {size} bytes is larger than {self.max_packet}")
@@ -143,8 +143,8 @@ class PacketReader:
         Args:
             data: all received data.
             at: start of the packet.
-            begin: start of its content.
-            stop: its end.
+            begin: start of the packet's content.
+            stop: the end of the packet.
             end: the end of the data.
         """
         first = data[at]

@@ -72,9 +72,9 @@ class Will(Value):
     """The message that is published if a client disconnects unexpectedly."""
 
     message: Batch
-    """Its `expires` is in seconds from publication."""
+    """The message, whose `expires` is in seconds from publication instead of a monotonic time."""
     delay: float
-    """Seconds until it is published."""
+    """Seconds from the end of the connection until the will is published."""
 
 
 class ConnectRequest(Value):
@@ -102,7 +102,7 @@ class ConnectRequest(Value):
     """The enhanced authentication method; empty for none."""
     is_bridge: bool
     asks_for_node: bool = False
-    """Whether it has the user property `NODE_PROPERTY`."""
+    """Whether the packet has the user property `NODE_PROPERTY`."""
 
 
 def read_version(content: bytes) -> int:
@@ -221,9 +221,9 @@ class FilterRequest(NamedTuple):
     """One entry of a SUBSCRIBE."""
 
     name: str
-    """As the client sent it."""
+    """The filter as the client sent it."""
     filter: str
-    """Without the prefix of a shared subscription."""
+    """The filter without the prefix of a shared subscription."""
     options: Options
     retain_handling: int
     """When to send retained messages: 0 always, 1 only for a new subscription, 2 never."""

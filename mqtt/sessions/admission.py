@@ -101,7 +101,7 @@ class ClientAdmission:
     def charge(self, connection: Handshake, size: int) -> bool:
         """Count bytes that are buffered for an unfinished handshake; return False if there is no room for them."""
         before = self._received.get(connection)
-        if before is None:  # Its handshake is over.
+        if before is None:  # The connection's handshake is over.
             return True
         self._received[connection] = before + size
         excess = max(0, before + size - _FREE_BYTES)

@@ -84,7 +84,8 @@ class Gate:
             is_allowed = guest.permissions.call.allows(service) and self.own.call.allows(service)
             if service.startswith(INTERNAL) or not is_allowed:
                 self._deny(guest, f"calling {service[:80]!r} is not permitted")
-        elif topic.startswith(BRIDGE_STATE):  # This is routine, so it is not reported as an offence.
+        elif topic.startswith(BRIDGE_STATE):
+            # mosquitto's bridges publish there by default, so the refusal is not reported as an offence.
             raise PacketRefused(
                 NOT_AUTHORIZED, "the state of bridges is not published; set `notifications false`"
             )

@@ -37,12 +37,13 @@ from .journal import Journal
 
 MAX_QUEUED = 10_000
 """Maximum number of live messages queued for one client; beyond that, the oldest are dropped and counted. One slow
-client must not hold up the publishers of all others."""
+client must not delay the publishers of all others."""
 MAX_QUEUED_BYTES = 64 << 20
 """Memory limit for one client's queued and unacknowledged messages. That is four packets of the default maximum
 size."""
 _MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
-"""Sending pauses here. Unacknowledged messages cannot be dropped, so they must leave room for the queue."""
+"""Sending pauses at this much unacknowledged memory. Unacknowledged messages cannot be dropped, so they must leave room
+for the queue."""
 _MAX_REPLAY_BYTES = 256 << 20
 """Memory limit for the retained messages queued for one client; enough for all that a broker can retain."""
 _DELIVERY_OVERHEAD = 100
@@ -65,7 +66,7 @@ class Outlet(Protocol):
     """None unless the client accepts topic aliases."""
 
     def has_room(self, size: int) -> bool:
-        """Whether it accepts messages with `size` bytes of payload. If not, it calls `ClientSession.flush` later."""
+        """Whether the connection accepts `size` bytes of payload. If not, it calls `ClientSession.flush` later."""
 
     def send(self, data: bytes) -> None:
         """Send packets."""
@@ -268,7 +269,7 @@ class ClientSession:
         self.awaits_replay = False
         self._accounts = accounts
         self._replay = _Queue()
-        """Retained messages. They are sent first, as fast as the client reads."""
+        """The queue of retained messages, which are sent first, as fast as the client reads."""
         self._live = _Queue()
         self._queued_qos0 = 0
         """Number of queued deliveries with QoS 0, which later ones must not overtake."""
@@ -290,7 +291,7 @@ class ClientSession:
 
     @property
     def never_ends(self) -> bool:
-        """Whether it has no expiry."""
+        """Whether the session has no expiry."""
         return self.expiry >= NEVER
 
     @property
@@ -307,7 +308,7 @@ class ClientSession:
 
     @property
     def waiting_memory(self) -> int:
-        """Memory used by those messages, in bytes."""
+        """Memory used by the queued and unacknowledged messages, in bytes."""
         return self._replay.memory + self._live.memory + self._sent_memory
 
     @property
@@ -365,7 +366,7 @@ class ClientSession:
 
     def _hold(self, delivery: Delivery) -> Delivery:
         batch = delivery.batch
-        # All clients share the batch, so only its first holder adds its memory, and only its last one frees it.
+        # All clients share the batch, so only the first reference adds its memory, and only the last one frees it.
         self._accounts.queue_bytes += _DELIVERY_OVERHEAD + (0 if batch.holders else delivery.memory)
         batch.holders += 1
         return delivery
@@ -410,7 +411,7 @@ class ClientSession:
         return live.count + count > MAX_QUEUED or live.memory + self._sent_memory + memory > MAX_QUEUED_BYTES
 
     def _trim(self) -> None:
-        """Drop the oldest queued messages until the limits hold."""
+        """Drop the oldest queued messages until the queue is within its limits."""
         live = self._live
         while live.count and self._is_over_limit():
             count = live.deliveries[0].remaining
@@ -557,7 +558,7 @@ class ClientSession:
             delivery, index = sent
             first = delivery.first | DUPLICATE
             was_sent = self._send_one(outlet, delivery.batch, index, first, delivery.ids, identifier)
-            if not was_sent:  # It is too large for the new connection.
+            if not was_sent:  # The message is too large for the new connection.
                 self._forget(identifier)
         self.flush()
 
@@ -586,7 +587,7 @@ class ClientSession:
             delivery = None if sent is None else sent[0]
             if delivery is None or delivery.qos != 1:
                 raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
-            del unacknowledged[identifier]  # This is `_forget`, without a call for each message.
+            del unacknowledged[identifier]  # `_forget` is inlined here, to save a call per message.
             delivery.unacknowledged -= 1
             if not delivery.unacknowledged:
                 self._settle(delivery)
@@ -647,7 +648,7 @@ class ClientSession:
                 self._sent[identifier] = None
             elif self.accepts(entry.batch.topic):
                 delivery = self._hold(Delivery(*entry))
-                # The previous broker has sent it, so it is in no queue; `resume` retransmits it.
+                # The previous broker has sent the message, so it is in no queue; `resume` retransmits it.
                 delivery.next = 1
                 delivery.unacknowledged = 1
                 self._sent[identifier] = delivery, 0

@@ -42,7 +42,7 @@ _log = get_logger(__name__)
 _COMMIT_INTERVAL = 0.3
 """Default seconds between writes. The changes of that time share one transaction, and a crash loses them."""
 _DEFAULT_FILE_INTERVAL = 30.0
-"""The same for a file that the user has not asked for, which must not wear out an SD card."""
+"""Seconds between writes to a file that the user has not asked for, which must not wear out an SD card."""
 _LOCK_TIMEOUT = 2.0
 """Seconds to wait for a file that is in use, because the previous broker may still be stopping."""
 _DELETION_CHECK_INTERVAL = 30.0
@@ -57,7 +57,7 @@ class _DamagedError(ResourceError):
 
 
 class Contents(NamedTuple):
-    """What a file holds. An empty payload clears a topic."""
+    """The contents of a broker's file. A retained message with an empty payload is a tombstone."""
 
     retained: list[RestoredMessage]
     sessions: list[StoredSession]
@@ -81,7 +81,7 @@ class _Write:
         self.topics: set[str] = set()
         self.has_ended = asyncio.Event()
         self.failure = ""
-        """Why it has failed; empty if it has not."""
+        """Why the transaction has failed; empty if it has not."""
 
 
 class BrokerFile:
@@ -89,7 +89,7 @@ class BrokerFile:
 
     Args:
         path: the file, which is created if it is missing.
-        retained: the messages. Clients and the mesh are served from those, so they never wait for a commit.
+        retained: the messages in memory. Clients and the mesh are served from there, so they never wait for a commit.
         commit_interval: seconds between writes that nobody waits for; None for the default.
         is_default: whether the user has not named the file. A damaged one is then set aside, and if another broker
             uses it, this one takes the next name.
@@ -120,7 +120,7 @@ class BrokerFile:
         self._checkpoint: IdleCheckpoint
         self._thread: FileThread
         self._last_write = _Write()
-        """The one that has begun last."""
+        """The write that has begun most recently."""
         self._next_write = _Write()
         self._is_awaited = asyncio.Event()
         """Set when somebody waits for the next write."""
@@ -270,7 +270,7 @@ class BrokerFile:
         """Have `run` write the latest change of a topic at once, and wait until it has.
 
         Raises:
-            ResourceError: it has tried, and failed.
+            ResourceError: the write has failed.
         """
         if topic in (self._retained.changed or ()):
             write = self._next_write

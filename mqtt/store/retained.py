@@ -57,7 +57,7 @@ class RetainedRow(NamedTuple):
         )
 
     def restored(self) -> RestoredMessage:
-        """Return its message or tombstone."""
+        """Return the row's message or tombstone."""
         batch = Batch(self.topic, [self.payload], self.qos, retain=True, properties=self.properties)
         batch.ends = self.ends
         sent = self.at if self.sent is None else self.sent

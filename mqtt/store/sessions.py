@@ -156,7 +156,8 @@ def restore_sessions(
             continue
         ends = entry.progress.ends
         if ends is None and entry.progress.sent:
-            # The broker has crashed before it could write the acknowledgement, so its messages must not wait for ever.
+            # The broker has crashed with unacknowledged messages. Count the expiry from about the time of the crash, or
+            # the client would get old commands again however long the broker was down.
             ends = next_write_at + row.expiry
         # The time at which a crash has ended an idle connection is unknown, and the clock may have been set back.
         time_left = row.expiry if ends is None else min(row.expiry, ends - time.time())

@@ -17,10 +17,10 @@ class Brokers(Protocol):
     def __iter__(self) -> Iterator[UUID]: ...
 
     def broadcast(self, statement: Retained | LastWill) -> None:
-        """Tell all of them about a change."""
+        """Tell all other brokers about a change."""
 
     def groups_changed(self) -> None:
-        """Tell all of them that shared subscriptions have changed, or that their members have come or gone."""
+        """Tell all other brokers that shared subscriptions have changed, or that their members have come or gone."""
 
     def clock_changed(self) -> None:
-        """Compare clocks with all of them again."""
+        """Compare clocks with all other brokers again."""

@@ -69,7 +69,8 @@ class Deliveries:
         self._router = shared.router
         self._write = shared.write
         self._seen: BoundedTable[int, _Seen] = BoundedTable(_MAX_SEEN)
-        """Keyed by the hash of the topic, so that long names take no memory."""
+        """The last value that was delivered on each topic. The key is the topic's hash, so that long names take no
+        memory."""
         self._last_words: BoundedTable[int, TopicMessage[Any]] = BoundedTable(_MAX_LAST_WORDS)
         """By the hash of a topic, the last words that its subscribers have got last, without their content."""
         self._overtaken: set[str] = set()
@@ -107,8 +108,9 @@ class Deliveries:
         """Send the matching retained messages to a new subscription, except where it has a newer value already.
 
         Args:
-            subscription: a client's.
-            is_followed: returns whether the node may subscribe to a topic. Otherwise its message may be outdated.
+            subscription: the new subscription of a client.
+            is_followed: returns whether the node may subscribe to a topic. The messages of other topics are skipped,
+                because the broker would not learn of their changes.
         """
         route = ClientRoute.of([subscription])
         for message in self._messages.within(subscription.filter):
@@ -148,7 +150,7 @@ class Deliveries:
     def _offer_older(self, batch: Batch, seen: _Seen, made_after: Instant) -> None:
         """Deliver a value to the subscriptions that lack the newer one, whose publisher may be gone.
 
-        The newer one stays on record, or it would count as news for all subscribers when it arrives again.
+        The newer value stays in `_seen`, or it would count as news for all subscribers when it arrives again.
         """
         payload_hash = hash(batch.payloads[0])
         until = seen.older_until if payload_hash == seen.older_hash else seen.until
@@ -157,11 +159,12 @@ class Deliveries:
         self._seen[hash(batch.topic)] = seen._replace(older_hash=payload_hash, older_until=now)
 
     def offer_kept(self, batch: Batch, value: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> None:
-        """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""
+        """Deliver the current value of a topic, which `batch` has in MQTT's form, to those who need it."""
         key = hash(value.topic)
         will = self._last_words.get(key)
         sent = as_rank(Date(value.sent))
-        if not value.data:  # MQTT cannot retain it, but it still hides older messages.
+        if not value.data:
+            # MQTT cannot retain an empty value. Only record it, so that older messages are not sent.
             self._mark_seen(batch, sent)
         elif is_last_words(value):
             # Last words can outrank others that have a slightly later date.
@@ -229,7 +232,8 @@ class Deliveries:
         is_from_owner = known is not None and known.owner == publisher
         if is_from_owner or self._messages.known_at(topic) <= sent:
             return
-        # It has arrived after a newer one from elsewhere, as happens after a partition.
+        # The message has arrived after a newer one from another node, as happens after a partition. Subscribers would
+        # be left with the older one, so schedule a correction.
         if not self._overtaken:
             asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._correct_order)
         self._overtaken.add(topic)
@@ -287,7 +291,7 @@ class Deliveries:
             self._mark_seen(known.batch, Date(will.sent))
 
     def expect_will(self, will: Batch, at: StatementTime) -> None:
-        """See to it that subscribers get a presumed will, which usually reaches them as last words."""
+        """Make sure that subscribers get a presumed will, which usually reaches them as last words."""
         topic = will.topic
         seen = self._seen.get(hash(topic))
         was_routed = seen is not None and seen.payload_hash == hash(will.payloads[0])

@@ -1,6 +1,6 @@
 """What a broker does for the retained messages that it owns.
 
-Each message has an *owner*, the broker that tells the others about it and keeps it in the mesh. A broker that holds a
+Each message has an *owner*, the broker that tells the others about it and keeps it in the mesh. A broker that has a
 message whose owner is gone adopts it. If several do, the one with the smallest uuid stays its owner. Every broker keeps
 the deletions.
 """
@@ -69,7 +69,8 @@ class Ownership:
     def forget(self, topic: str) -> None:
         """Erase this broker's value on a topic from the mesh, and from keepers."""
         self._mesh.forget(topic)
-        self._wills.renew(topic)  # The mesh forgets last words together with the kept value.
+        # `forget` also withdraws the topic's last words, so register a client's will again.
+        self._wills.renew(topic)
 
     # -- statements
 
@@ -84,7 +85,7 @@ class Ownership:
             yield self._tombstone(topic, at)
 
     def own_statement(self, topic: str) -> Retained | None:
-        """Return the state of a topic, unless it is for another broker to tell."""
+        """Return the statement for a topic; None if nothing is known, or another broker owns its message."""
         known = self._messages.get(topic)
         if known is not None:
             return self._repeating(known) if known.owner == self._uuid else None

@@ -41,14 +41,16 @@ class Predecessor(NamedTuple):
 
     publisher: bytes
     is_death: bool
-    """Whether it is the last words of a dead node. Their timestamp shows only when they were set."""
+    """Whether the value is the last words of a dead node. Their timestamp shows only when they were registered, so they
+    are recognized by `publisher` alone."""
     published: int = 0
-    """Its timestamp in the mesh."""
+    """The value's timestamp, as in `TopicMessage.published`."""
     origin: int = 0
     """The timestamp that a restored copy has, in nanoseconds."""
     checksum: int = 0
     may_be_copy: bool = False
-    """Whether it was restored, or comes from a broker. Two other values are distinct even if they look alike."""
+    """Whether the value was restored, or comes from a broker. If neither of two values may be a copy, they are distinct
+    even with the same data and time."""
 
     @classmethod
     def of_value(cls, value: TopicMessage[Any]) -> Self:
@@ -68,7 +70,7 @@ class Predecessor(NamedTuple):
         cls, broker: UUID, published: Timestamp, origin: Origin | StatementTime, payload: bytes
     ) -> Self:
         """Return the entry for a retained message or deletion, which a broker keeps in the mesh."""
-        # A broker notes the time just before it publishes.
+        # A broker reads `published` just before it publishes, so the real timestamp is slightly later.
         latest = min(published + SAME_TIME_NS, MAX_TIME)
         return cls(broker.bytes, False, latest, int(origin * 1e9), _checksum(payload))
 
@@ -156,7 +158,7 @@ class Predecessors:
             self._on_change(topic)
 
     def spare(self, topic: str, origin: Origin) -> None:
-        """Forget the value with an original timestamp, because only a copy of it has ended."""
+        """Stop treating a program's value as replaced, because only the broker's copy of it has expired."""
         others = (
             entry for entry in self._entries(topic) if abs(entry.origin - origin * 1e9) >= _FLOAT_PRECISION
         )
@@ -175,7 +177,7 @@ class Predecessors:
 def _split(entries: bytes, new: bytes) -> tuple[bytes, bytes]:
     """Return the packed entries that stay when a new one is added, and the previous entry of its source, if any.
 
-    This runs for every retained message and kept value, so it unpacks nothing.
+    The function runs for every retained message and kept value, so it unpacks nothing.
     """
     size = len(new)
     source = new[:_SOURCE_SIZE]
@@ -188,7 +190,7 @@ def _split(entries: bytes, new: bytes) -> tuple[bytes, bytes]:
 def _author_of(will: TopicMessage[Any]) -> UUID:
     try:
         return UUID(author_of(will))
-    except ValueError:  # Any publisher can set the mark.
+    except ValueError:  # Any publisher can set the author's mark, so it may be no valid uuid.
         return will.publisher.uuid
 
 

@@ -54,15 +54,18 @@ class PresumedWills:
                     self._presume_will(will.batch(), broker, last_seen)
             elif known is None or known.owner == broker:
                 self._presume_will(will.batch(), broker, last_seen)
-            else:  # Without a tag, the ingress cannot hold the last words back.
+            else:
+                # The will has no session tag, so the ingress cannot filter it out. Subscribers get it, and then need
+                # the current message again.
                 self._deliveries.repeat_after_last_words(will.topic)
         self._ownership.expect_orphans()
 
     def _presume_will(self, will: Batch, broker: UUID, last_seen: Date, sent: Date | None = None) -> None:
         """Retain the will of a client whose broker is gone. Subscribers get it from the mesh, as last words.
 
-        Among brokers it counts as slightly older than the message that it replaces, so that it never outranks what the
-        broker retains if it was only cut off. In the mesh it is dated like last words: now, or at the time `sent`.
+        Among brokers, the will counts as slightly older than the message that it replaces, so that it never outranks
+        what the broker retains if it was only cut off. In the mesh it is dated like last words: now, or at the time
+        `sent`.
         """
         topic = will.topic
         known = self._messages.get(topic)
@@ -72,7 +75,7 @@ class PresumedWills:
             is_newer_elsewhere = known.owner != broker and self._dates.rank_of(known) > last_seen
             if is_presumed_already or is_newer_elsewhere:
                 return
-        payload = will.payloads[0]  # An empty one clears the topic, which needs no room.
+        payload = will.payloads[0]  # An empty payload clears the topic, which needs no room.
         if payload and not self._messages.has_room(will):
             self._accounts.drop(1, NO_ROOM)
             return

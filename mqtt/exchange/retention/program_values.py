@@ -1,7 +1,7 @@
 """Lets the values, deletions and last words of programs change retained messages.
 
-They come from the programs themselves or from keepers, and no broker makes a statement about them until it has applied
-them here.
+Such values come from the programs themselves or from keepers. Other brokers send no statement about one until they have
+applied it in this way.
 """
 
 from __future__ import annotations
@@ -62,14 +62,14 @@ class ProgramValues:
         self._presumed_wills = presumed_wills
 
     def learn(self, value: TopicMessage[Any]) -> None:
-        """Apply a deletion or a will from the mesh that other brokers do not tell, so that it outlasts its holder."""
+        """Apply a deletion or a will from the mesh that no broker has stated, so that it outlasts its sender."""
         self._dates.follow_clock()
         if value.sender.uuid in self._brokers and not value.stored:
             self._follow_owner(value)
             return
         self._ranking.correct_rank(value)
         if not value.sent and is_kept_by_broker(value):
-            return  # Only the statements of its broker can order it.
+            return  # A retained message without a date can be ordered only by its broker's statements.
         if is_deletion(value):
             self._learn_deletion(value)
         elif value.stored and is_last_words(value):
@@ -97,7 +97,7 @@ class ProgramValues:
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
         self._messages.predecessors.replace_pending(topic, sent)
         self._messages.predecessors.add(topic, Predecessor.of_value(deletion))
-        if deletion.stored:  # Subscribers get any other deletion as it is published.
+        if deletion.stored:  # Only a keeper's deletion needs this; subscribers get any other live.
             self._deliveries.offer_deletion(topic, sent)
 
     def yield_to(self, value: TopicMessage[Any]) -> None:
@@ -107,7 +107,9 @@ class ProgramValues:
         """
         topic = value.topic
         if is_kept_by_broker(value):
-            return  # Its broker tells this one, even if they have not met yet.
+            # The value is another broker's retained message, which will arrive as a statement once the brokers have
+            # met.
+            return
         self._messages.predecessors.note_pending(topic, Predecessor.of_value(value), Date(value.sent))
         if is_presumed(value):
             self._reversals.note_death(topic, value.publisher.uuid)
@@ -119,12 +121,14 @@ class ProgramValues:
         (batch,) = batches_from_mesh([value])
         is_copy = batch.payloads[0] == known.batch.payloads[0]
         is_from_retain = RETAINED in all_properties(value)
-        # A program may correct a client's message at once. A broker's copy is dated early, and needs the margin.
+        # A program's `retain` may correct a client's message at once, so it needs no margin. A broker's copy of a value
+        # is dated slightly before the original, so a comparison with a copy does.
         is_correction = is_from_retain and not is_copy and not known.dating.origin
         margin = 0.0 if is_correction else margin_for(is_copy=is_copy)
         ours = self._ranking.as_value(known)
         is_later = sent_of(value) > rank(sent_of(ours)) + margin * 1e9
-        # A will is dated when the death was noticed, so an earlier value can be its successor.
+        # A presumed will is dated when the death was noticed. A value with an earlier date may still have been
+        # published after the death, and then replaces the will.
         may_be_successor = known.presumed_dead is not None and not is_last_words(value)
         # Brokers settle the wills of their clients among themselves.
         is_client_will = is_last_words(value) and MQTT_RETAIN in all_properties(value)
@@ -173,7 +177,9 @@ class ProgramValues:
         self._messages.remove(topic)
         self._messages.predecessors.restore(topic, replaced.predecessors)
         displaced = message.displaced
-        if displaced is not None:  # The will must displace it again, in case its broker returns.
+        if displaced is not None:
+            # Put the message from before the will back first, so that the will records it as `displaced` again, in case
+            # the will's broker returns.
             self._messages.put(
                 displaced.batch, time_replaced_by(at), displaced.owner, dating=displaced.dating
             )

@@ -99,8 +99,9 @@ class Replication:
     def outrank_older(self, change: Retained, broker: UUID, dating: Dating) -> bool:
         """If a repeated change is older than the known one but has the later `at`, restate the known one after it.
 
-        That happens if their brokers were apart, and one's clock is ahead, or if the known one is a presumed will whose
-        holder had missed the message that it replaces. Returns whether the change has lost.
+        The times disagree if the two brokers were partitioned, and one's clock is ahead, or if the known one is a
+        presumed will, and the broker that presumed it had missed the message that it replaces. Returns whether the
+        change has lost.
         """
         self._dates.follow_clock()
         topic = change.topic
@@ -113,12 +114,14 @@ class Replication:
             # A presumed will must yield to its broker, whatever its date.
             return broker != known.presumed_dead and self._outrank_with_will(known, change, dating)
         sent = self._messages.sent_of(topic)
-        if not sent or not dating.sent:  # A tombstone that binds only brokers has no date.
+        if not sent or not dating.sent:  # A tombstone that applies only among brokers has no date to compare.
             return False
         is_older = rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < rank(int(sent * 1e9))
-        # Otherwise the sender's clock was behind, and `at` shows that the change was made to replace the known one.
+        # Overrule the change only if its unconverted date is the later one, which means that the sender's clock is
+        # ahead. If the sender's clock was behind, the later `at` shows that the change has replaced the known one.
         seems_newer = (change.dating(shift=0.0).sent - sent) * 1e9 > _MAX_DATE_ERROR
-        if dating.sent == UNKNOWN_DATE:  # Then `at` decides, unless only the sender's is from the future.
+        if dating.sent == UNKNOWN_DATE:
+            # Without a date, the later `at` wins, unless only the sender's `at` lies in the future.
             seems_newer = self._messages.known_at(topic) * 1e9 <= future_begins() < change.at * 1e9
         if not (is_older and seems_newer):
             return False
@@ -169,7 +172,7 @@ class Replication:
         if change.at < earliest_at:
             return False
         # Only the broker that was taken for dead can refute its will with the message or tombstone that the will has
-        # replaced. Any other has that from a file.
+        # replaced. Any other broker that repeats that state has it from an outdated file.
         is_replaced_state = known_at == time_of_will(change.at)
         if is_replaced_state and known is not None and known.presumed_dead not in (None, broker):
             return False

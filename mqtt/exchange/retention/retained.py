@@ -18,17 +18,17 @@ from .predecessors import Predecessors
 
 MAX_RETAINED = 100_000
 """Maximum number of topics with a retained message. Each is a kept value of the broker's node, and a subscription's
-ledger holds as many."""
+`Ledger` tracks as many."""
 MAX_RETAINED_BYTES = 256 << 20
-"""Memory limit for all retained messages, with their topics, levels and properties. Every broker holds all of them, and
-a subscription's queue has the same size."""
+"""Memory limit for all retained messages, with their topics, levels and properties. Every broker stores all of them,
+and a subscription's queue has the same size."""
 _MAX_CLEARED_BYTES = 128 << 20
-"""Memory limit for tombstones. It allows for as many as there can be retained messages."""
+"""Memory limit for tombstones, which allows for one on each topic that can have a retained message."""
 _MESSAGE_OVERHEAD = 1000
 _TOPIC_COPIES = 6
 """How many copies of the topic the broker and its node hold."""
 _CONTENT_COPIES = 2
-"""The same for the payload and the properties."""
+"""How many copies of the payload and the properties the broker and its node hold."""
 NO_ROOM = "there is no room for the retained messages of another broker"
 TOMBSTONE_LIFETIME = 86400.0
 """Seconds for which a cleared topic is remembered, so that a returning broker does not resurrect its message."""
@@ -45,7 +45,7 @@ class Dating(NamedTuple):
     silent_since: Date = NO_DATE
     """For a presumed will, when its broker was last heard."""
     is_restored: bool = False
-    """Whether its owner has it from a file or from another broker."""
+    """Whether the message's owner has it from a file or from another broker."""
     origin: Origin = NO_ORIGIN
     """For a copy of a value from the mesh, the timestamp of the original, which identifies it whatever the clocks."""
 
@@ -54,7 +54,7 @@ class Dating(NamedTuple):
         return abs(deleted_at - self.sent - SAME_TIME) < SAME_TIME / 2
 
     def moved(self, seconds: float) -> Dating:
-        """Return the same dates by a clock that is some seconds ahead. They may then be before 1970."""
+        """Return the same dates by a clock that is some seconds ahead. The results may be before 1970."""
         return self._replace(sent=moved(self.sent, seconds), silent_since=moved(self.silent_since, seconds))
 
 
@@ -63,11 +63,11 @@ class RetainedMessage(NamedTuple):
 
     batch: Batch
     at: StatementTime
-    """From `RetainedMessages.now`."""
+    """The time that orders the topic's changes among brokers; see `RetainedMessages.now`."""
     owner: UUID
-    """The broker that keeps it in the mesh."""
+    """The broker that keeps the message in the mesh."""
     ends: Deadline
-    """Infinite for never."""
+    """When the message expires; infinite for never."""
     dating: Dating
     presumed_dead: UUID | None = None
     """For the will of a client whose broker is unreachable, that broker. The client may still be connected there."""
@@ -98,7 +98,8 @@ class RetainedMessages:
 
     Attributes:
         cleared: topics that were cleared, with the time from `now`, oldest first.
-        deleted: those of them whose older values are deleted throughout the mesh, with the Unix time of that.
+        deleted: the cleared topics whose older values are also deleted at keepers and programs, with the Unix time of
+            the deletion.
         changed: topics that changed since they were last stored; None without a store.
         predecessors: the values that the messages and deletions have replaced.
     """
@@ -148,10 +149,11 @@ class RetainedMessages:
         return max(StatementTime(time.time()), next_tick(self.known_at(topic)))
 
     def clear(self, topic: str, at: StatementTime, deleted_at: Date = NO_DATE) -> None:
-        """Delete the message of a topic, and leave a tombstone. Without `deleted_at`, that binds only brokers."""
+        """Delete the message of a topic, and leave a tombstone. Without `deleted_at`, only brokers apply it."""
         known = self._by_topic.get(topic)
         if known is not None and known.dating.origin and known.dating.is_expiry(deleted_at):
-            # Otherwise the deletion would later be dated after the program's value, and end it at the keepers.
+            # Only the broker's copy of a program's value has expired. If the original stayed on record as replaced,
+            # `Ranking` would later date this deletion after it, and keepers would delete the original too.
             self.predecessors.spare(topic, known.dating.origin)
         self._forget_cleared(topic)
         self.cleared[topic] = at

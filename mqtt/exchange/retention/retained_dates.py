@@ -1,8 +1,8 @@
 """Keeps the dates of a broker's retained messages right when its clock is set. No I/O.
 
-The dates of the present run move with each step of the clock. Those from the file stay, because the step has probably
-corrected the clock, and they are unknown while it is evidently behind. Other values on a topic can correct its date for
-the rest of the run.
+The dates of the present run move with each step of the clock. The dates from the file stay, because the step has
+probably corrected the clock. While the clock is evidently behind them, they count as unknown. Other values on a topic
+can correct its date for the rest of the run.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class RetainedDates:
     """The dates of retained messages and deletions.
 
     Args:
-        messages: those whose dates are meant.
+        messages: the broker's retained messages.
         on_step: called with the seconds of a step of the clock, after these dates have moved.
 
     Attributes:
@@ -70,7 +70,7 @@ class RetainedDates:
         return [topic for topic, sent in self._recorded.items() if self._messages.sent_of(topic) == sent]
 
     def date_of(self, topic: str, sent: Date) -> Date:
-        """Return what a topic's date is by the present clock. That is `UNKNOWN_DATE` while the clock is behind."""
+        """Return what a topic's date is by the present clock. Return `UNKNOWN_DATE` if the clock is behind."""
         date = self._by_clock(topic, sent)
         postponement = self._postponement_of(topic, sent)
         if postponement is None:
@@ -114,7 +114,8 @@ class RetainedDates:
         if sent < _END_OF_1970 or abs(lead) >= _MAX_LEAD:
             return False
         date = value.sent + lead
-        if date > self._started_at + _TOLERANCE:  # Another clock was wrong too.
+        if date > self._started_at + _TOLERANCE:
+            # The estimate lies in the future, so a second clock was wrong.
             return False
         self._estimates[topic] = Date(min(date, self._started_at))
         return True
@@ -132,15 +133,16 @@ class RetainedDates:
             return self._outrank(value, is_copy=is_copy)
         has_older_timestamp = value.published / 1e9 < self._sent_of(value.topic)
         is_older_by_both_clocks = has_older_timestamp and self._lead_of(value) < -SAME_TIME
-        # A keeper compares its value with this broker's too, and may know better.
+        # Do not record a keeper's value. The keeper makes the same comparison, and may have seen the real order.
         if is_older_by_both_clocks and not value.stored:
             self._messages.predecessors.add(value.topic, Predecessor.of_value(value))
         return False
 
     def _outrank(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
         """Date a topic's state just after a value that outranks it, or just before it if it is a copy of that."""
-        # With right clocks, a replaced value can still lead, because the state may be a copy that is dated earlier.
-        # That does no harm while the publishers run, because readers then get the original too.
+        # Even with right clocks, a replaced value can have the later date, because a broker dates its copy of a value
+        # slightly early. Such a small lead does no harm while the publishers run, because readers then get the original
+        # too.
         tolerated_lead = margin_for(is_copy=True) if is_copy or not value.stored else -_TIE
         if self._lead_of(value) <= tolerated_lead:
             return False

@@ -44,7 +44,7 @@ class Retention:
     """Applies the changes of this broker's clients and of its file, and connects the parts that do the rest.
 
     Args:
-        uuid: that of this broker's node.
+        uuid: the uuid of this broker's node.
         brokers: the other brokers.
         router: delivers messages to the clients.
         mesh: keeps values and last words in the mesh.
@@ -54,8 +54,8 @@ class Retention:
 
     Attributes:
         messages: the retained messages. Only this class and its parts change them.
-        dates: their dates by the present clock.
-        wills: those of this broker's clients.
+        dates: the dates of the messages by the present clock.
+        wills: the wills of this broker's clients.
         deliveries: decides which subscribers need a value.
         ranking: keeps the messages in the mesh, and compares them with its values.
         ownership: adopts messages, and states them for other brokers.
@@ -134,7 +134,8 @@ class Retention:
                 )
                 continue
             self.dates.note_recorded(batch.topic, dating.sent)
-            if not self.messages.predecessors.encode(batch.topic):  # Version 2 of the file has none.
+            if not self.messages.predecessors.encode(batch.topic):
+                # Version 2 of the file stores no predecessors.
                 own = Predecessor.of_message(self._uuid, Timestamp(0), at, batch.payloads[0])
                 self.messages.predecessors.add(batch.topic, own)
             for author in self.messages.predecessors.dead_authors(batch.topic):
@@ -157,7 +158,8 @@ class Retention:
                 self.messages.remove(topic)
                 continue
             at = self.messages.now(topic)
-            # Keepers may also have it from an earlier run. This date ends those copies, and no newer value.
+            # Keepers may also have the message from an earlier run of this broker. A deletion that is dated just after
+            # the message ends those copies, and no newer value.
             deleted_at = Date(message.dating.sent + SAME_TIME)
             self.ownership.forget(topic)
             self.ownership.clear(topic, at, deleted_at)

@@ -17,10 +17,10 @@ from .wills import ClientWills
 
 
 class RetentionState(NamedTuple):
-    """The broker around the parts, and the records that they share."""
+    """The broker's components and tables that the parts of `Retention` share."""
 
     uuid: UUID
-    """That of this broker's node."""
+    """The uuid of this broker's node."""
     brokers: Brokers
     router: Router
     mesh: MeshLink

@@ -16,7 +16,8 @@ from .retained import RetainedMessage
 from .retained_dates import RetainedDates
 
 _MAX_REPLACED = 1000
-"""The replaced messages that are held in case their topics are forgotten. They do not count for the memory limit."""
+"""Maximum number of replaced messages that are remembered, in case a program forgets the value that replaced one. They
+do not count for the memory limit."""
 MAX_DEATHS = 10_000
 """The last words and wills whose authors are expected to return. They are checked every second."""
 
@@ -27,7 +28,7 @@ class Replaced(NamedTuple):
     message: RetainedMessage
     author: UUID
     at: StatementTime
-    """That of the change. After any further one, the message cannot return."""
+    """The time of the replacement. If the topic has changed again since, the message does not return."""
     predecessors: bytes
     """The topic's record from before the change. Later entries may be newer than the message."""
 
@@ -42,9 +43,10 @@ class Reversals:
     # -- replaced messages
 
     def remember(self, topic: str, replaced: Replaced) -> None:
-        """Hold the message that a program's value has replaced, so that it can be restored."""
+        """Store the message that a program's value has replaced, so that it can be restored."""
         earlier = self._replaced.get(topic)
-        # A copy of the same program's previous value would be withdrawn too.
+        # If the replaced message is only a copy of the same program's previous value, `forget` would withdraw it too.
+        # Keep the client's message from before both.
         if earlier is not None and (earlier.author, earlier.at) == (replaced.author, replaced.message.at):
             replaced = earlier._replace(at=replaced.at)
         self._replaced[topic] = replaced
@@ -54,7 +56,7 @@ class Reversals:
         return self._replaced.get(topic)
 
     def take(self, topic: str, author: UUID) -> Replaced | None:
-        """Like `get`, but only for one program, and the message is no longer held."""
+        """Like `get`, but only for one program, and remove the entry."""
         replaced = self._replaced.get(topic)
         if replaced is None or replaced.author != author:
             return None
@@ -62,7 +64,7 @@ class Reversals:
         return replaced
 
     def withdraw_wills(self, broker: UUID) -> None:
-        """Hold the messages from before the presumed wills of a broker in their place, because it is alive."""
+        """Replace the presumed wills of a broker that has returned with the messages from before them."""
         for topic, replaced in [*self._replaced.items()]:
             if replaced.message.presumed_dead != broker:
                 continue

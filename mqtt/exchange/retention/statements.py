@@ -1,6 +1,6 @@
 """What a broker tells the others about retained messages and wills. No I/O.
 
-These are part of the protocol between brokers, so a new field needs a default.
+These classes are part of the protocol between brokers, so a new field needs a default.
 """
 
 from __future__ import annotations
@@ -42,23 +42,23 @@ class Retained(Value, tag="retained"):
     qos: int
     properties: bytes
     at: Annotated[StatementTime, _IN_RANGE]
-    """From `RetainedMessages.now`."""
+    """The time that orders the topic's changes among brokers; see `RetainedMessages.now`."""
     expires_in: Lifetime = 0.0
     will_of: str = ""
     """For a will, the tag of its client's session."""
     is_repeated: bool = False
-    """Whether it restates an earlier change. Otherwise, its message is also being published in the mesh."""
+    """Whether the statement repeats an earlier change. Otherwise, its message is also being published in the mesh."""
     presumed_dead: UUID | None = None
     """See `RetainedMessage`."""
     sent: Annotated[SenderDate, _IN_RANGE] | None = None
     silent_since: Annotated[SenderDate, _IN_RANGE] = SenderDate(NO_DATE)
     is_restored: bool = False
     origin: Annotated[Origin, _IN_RANGE] = NO_ORIGIN
-    """The fields of `Dating`, by the sender's clock. A tombstone that binds only brokers has the time 0."""
+    """The fields of `Dating`, by the sender's clock. `sent` is 0 for a tombstone that only brokers apply."""
     timestamp: Annotated[Timestamp, Meta(ge=0, le=MAX_TIME)] = Timestamp(0)
     """The sender's present timestamp in the mesh, before which it has published no newer value; 0 if it is not told."""
     yielded_to: UUID | None = None
-    """For a tombstone that binds only brokers, the node whose value or last words have replaced the message."""
+    """For a tombstone that only brokers apply, the node whose value or last words have replaced the message."""
 
     @classmethod
     def of(cls, batch: Batch, at: StatementTime, sent: Date | None = None) -> Retained:

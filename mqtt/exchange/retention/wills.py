@@ -31,7 +31,7 @@ class ClientWills:
         """For each session tag, the broker that the client last connected to, and the Unix time."""
 
     def add(self, will: Batch) -> None:
-        """Register a will with the other members. Its `expires` is in seconds from publication."""
+        """Register a will with the other members. `will.expires` is in seconds from publication."""
         self._wills.setdefault(will.topic, {})[will] = None
         self._register(will.topic)
 
