@@ -16,13 +16,13 @@ from uuid import UUID
 from ..protocol.messages import Batch
 from ..sessions.session import ClientRoute, ClientSession
 
-_MAX_HELD_BYTES = 128 << 20
+_MAX_DEFERRED_BYTES = 128 << 20
 """Memory limit for deferred messages, each counted once per client. Beyond it, they are delivered out of order."""
 
 Cover = TypeVar("Cover", bound=Hashable)
 
 
-class _Held(NamedTuple):
+class _Deferred(NamedTuple):
     published: int
     serial: int
     """Keeps messages with equal timestamps in order of arrival."""
@@ -43,7 +43,7 @@ class ClientOrder(Generic[Cover]):
     def __init__(self, clients_of: Callable[[Cover], Collection[ClientSession]]) -> None:
         self._clients_of = clients_of
         self.behind: dict[UUID, dict[Cover, int]] = {}
-        self._held: dict[tuple[UUID, ClientSession], list[_Held]] = {}
+        self._deferred: dict[tuple[UUID, ClientSession], list[_Deferred]] = {}
         """A heap for each publisher and client."""
         self._size = 0
         self._serials = count()
@@ -70,18 +70,18 @@ class ClientOrder(Generic[Cover]):
         """Deliver a message, or defer it until `deliver_due` if an earlier one may still come for its client."""
         key = publisher, route.session
         # A message must not overtake deferred ones, even if its client no longer waits for a cover.
-        if key not in self._held and self._due_until(*key) == inf:
+        if key not in self._deferred and self._due_until(*key) == inf:
             route.session.deliver(batch, route)
             return
-        heappush(self._held.setdefault(key, []), _Held(published, next(self._serials), batch, route))
+        heappush(self._deferred.setdefault(key, []), _Deferred(published, next(self._serials), batch, route))
         self._size += batch.memory
 
     def deliver_due(self) -> None:
         """Deliver the deferred messages that no earlier one can follow any more."""
-        for key in [*self._held]:
+        for key in [*self._deferred]:
             self._deliver_until(key, self._due_until(*key))
-        if self._size > _MAX_HELD_BYTES:
-            for key in [*self._held]:
+        if self._size > _MAX_DEFERRED_BYTES:
+            for key in [*self._deferred]:
                 self._deliver_until(key, inf)
 
     def release(self, session: ClientSession) -> None:
@@ -98,11 +98,11 @@ class ClientOrder(Generic[Cover]):
         return until
 
     def _deliver_until(self, key: tuple[UUID, ClientSession], until: float) -> None:
-        heap = self._held.get(key, [])
+        heap = self._deferred.get(key, [])
         while heap and heap[0].published <= until:
             _, _, batch, route = heappop(heap)
             self._size -= batch.memory
             route.session.deliver(batch, route)
             batch.clear_cache()
         if not heap:
-            self._held.pop(key, None)
+            self._deferred.pop(key, None)

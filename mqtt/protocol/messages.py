@@ -40,7 +40,7 @@ class Batch:
 
     Attributes:
         payload_size: total size of the payloads in bytes.
-        holders: number of queues that refer to the batch.
+        references: number of queues that refer to the batch.
         serial: the batch's number in the broker's file; 0 until it is written.
         served: the tags of the shared subscriptions in which a member has received the messages.
     """
@@ -50,12 +50,12 @@ class Batch:
         "_encoded",
         "_heads",
         "expires",
-        "holders",
         "origin",
         "payload_size",
         "payloads",
         "properties",
         "qos",
+        "references",
         "retain",
         "sender",
         "serial",
@@ -89,7 +89,7 @@ class Batch:
         self.origin = origin
         self.uid = uid
         self.will_of = will_of
-        self.holders = 0
+        self.references = 0
         self.serial = 0
         self.served: tuple[str, ...] = ()
         self._heads: dict[tuple[bool, int, tuple[int, ...], int], tuple[bytes, bytes]] = {}
@@ -126,7 +126,7 @@ class Batch:
         return bool(self.expires) and self.expires <= time.monotonic()
 
     def copy(self) -> Batch:
-        """Return a copy to route again or to change. Its `holders` and `served` start afresh."""
+        """Return a copy to route again or to change. Its `references` and `served` start afresh."""
         return self.with_payloads(self.payloads)
 
     def with_payloads(self, payloads: list[bytes]) -> Batch:

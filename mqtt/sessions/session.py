@@ -350,7 +350,7 @@ class ClientSession:
         if not has_room:
             self._count_overflow(len(batch.payloads))
             return
-        delivery = self._hold(Delivery(batch, first, route.ids, is_replay=is_replay))
+        delivery = self._reference(Delivery(batch, first, route.ids, is_replay=is_replay))
         self._enqueue(delivery)
         if self._journal is not None:
             self._record(self._journal, delivery)
@@ -364,16 +364,18 @@ class ClientSession:
 
     # -- queues
 
-    def _hold(self, delivery: Delivery) -> Delivery:
+    def _reference(self, delivery: Delivery) -> Delivery:
         batch = delivery.batch
         # All clients share the batch, so only the first reference adds its memory, and only the last one frees it.
-        self._accounts.queue_bytes += _DELIVERY_OVERHEAD + (0 if batch.holders else delivery.memory)
-        batch.holders += 1
+        self._accounts.queue_bytes += _DELIVERY_OVERHEAD + (0 if batch.references else delivery.memory)
+        batch.references += 1
         return delivery
 
     def _release(self, delivery: Delivery) -> None:
-        delivery.batch.holders -= 1
-        self._accounts.queue_bytes -= _DELIVERY_OVERHEAD + (0 if delivery.batch.holders else delivery.memory)
+        delivery.batch.references -= 1
+        self._accounts.queue_bytes -= _DELIVERY_OVERHEAD + (
+            0 if delivery.batch.references else delivery.memory
+        )
         if delivery.serial and self._journal is not None:
             self._journal.changes.remove(delivery.serial)
 
@@ -647,7 +649,7 @@ class ClientSession:
             if entry is None:
                 self._sent[identifier] = None
             elif self.accepts(entry.batch.topic):
-                delivery = self._hold(Delivery(*entry))
+                delivery = self._reference(Delivery(*entry))
                 # The previous broker has sent the message, so it is in no queue; `resume` retransmits it.
                 delivery.next = 1
                 delivery.unacknowledged = 1
@@ -658,7 +660,7 @@ class ClientSession:
         self._inherited = frozenset(message.batch.uid for message in everything if message.batch.uid)
         new = [message for message in arrived if message.batch.uid not in self._inherited]
         for message in inherited + new:
-            self._enqueue(self._hold(Delivery(*message)))
+            self._enqueue(self._reference(Delivery(*message)))
         self._trim()
         return len(inherited) + sum(entry is not None for entry in self._sent.values())
 
@@ -730,7 +732,7 @@ class ClientSession:
         by_serial = {delivery.serial: delivery for delivery in deliveries}
         for delivery in by_serial.values():
             delivery.next = progress.next.get(delivery.serial, 0)
-            self._hold(delivery)
+            self._reference(delivery)
             if delivery.remaining:
                 self._enqueue(delivery)
             else:
