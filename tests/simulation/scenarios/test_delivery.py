@@ -906,7 +906,7 @@ async def test_a_subscription_warns_of_the_gaps_around_a_keepers_value_in_an_int
             await until(lambda: received[-1].stored, interval=0.5, timeout=60)
             for number in range(4, 7):
                 await robot.run(robot.node.publish("state", number, keep=True))
-            await asyncio.sleep(60)
+            await asyncio.sleep(170)  # The publisher holds messages for up to 160 s.
     await asyncio.sleep(30)
     assert [one.value for one in received if one.topic == "state"] == [0, 3, 6]
     assert subscription.missed <= 5  # The value from the keeper may count too.
