@@ -26,7 +26,7 @@ async def check_list(discovery: Completeness, hears_newer_list: Callable[[], boo
     def only_evasive_are_missing() -> bool:
         # A stopped member sends no list, and would delay every command. One that has only just fallen silent must be
         # awaited: for some seconds after its revocation, a member still sends a census, which lists the informed ones.
-        return discovery.missing_members.ask_and_check_dispensable(spares_evasive=True)
+        return discovery.missing_members.ask_and_check_evasive()
 
     await discovery.search(until=only_evasive_are_missing)
     await wait_for_list(hears_newer_list)

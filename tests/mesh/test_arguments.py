@@ -56,13 +56,11 @@ async def test_invalid_publish_arguments_raise_clear_errors(loopback: str) -> No
             node.subscribe("t", type=cast("Any", "int"))
 
 
-async def test_an_mqtt_filter_logs_the_equivalent_pattern(
-    loopback: str, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_an_mqtt_filter_is_refused_unless_it_is_exact(loopback: str) -> None:
     async with covey.Node(mesh="lab", interface=loopback) as node:
-        caplog.clear()
-        async with node.subscribe("home/#"), node.subscribe("home/**"), node.subscribe("c++"):
+        with pytest.raises(covey.OptionError, match=r"got 'home/#'\. Write 'home/\*\*'"):
+            node.subscribe("home/#")
+        with pytest.raises(covey.OptionError, match=r"Write 'home/\*/temp'"):
+            await node.get("home/+/temp")
+        async with node.subscribe("home/#", exact=True), node.subscribe("c++"):
             pass
-    assert [record.getMessage() for record in caplog.records if "did you mean" in record.getMessage()] == [
-        "the pattern 'home/#' has no wildcards: + and # are ordinary characters; did you mean 'home/**'?"
-    ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING
@@ -34,7 +35,8 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
     """Delete the value that keepers and MQTT brokers have for TOPIC, which is one topic and not a pattern.
 
     Running subscribers get an empty message. The topic's history stays, and so do the values that running programs
-    keep. The exit status is 1 if no keeper or broker confirms the deletion, or if one fails to store it.
+    keep. A TOPIC that looks like a pattern, such as house/ or 'house/*', is refused unless that very topic has a
+    value. The exit status is then 1, and also if no keeper or broker confirms the deletion, or one fails to store it.
     """
     node = open_node(options, explains_itself=True)
 
@@ -43,6 +45,12 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
         async with node:
             require_publish_permission(node, topic)
             await wait_for_subscribers(node, wait)
+            if _looks_like_pattern(topic) and not await _has_value(node, topic, storing_timeout(wait)):
+                write_notice(
+                    f"nothing was cleared: {printable(repr(topic))} has no value, and clear takes one topic, not a"
+                    " pattern; list the topics with `covey get`, and clear them one by one"
+                )
+                return 1
             try:
                 names = await node.clear(topic, timeout=storing_timeout(wait))
             except NotStored as error:
@@ -53,10 +61,6 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
             write_json({"topic": topic, "confirmed_by": names})
         elif names:
             write_line(f"cleared {printable(topic)} at {', '.join(map(printable, names))}")
-        if "*" in topic:
-            write_notice(
-                "* is no wildcard here, so the values of all other topics stay; clear them one by one"
-            )
         if program is not None:
             write_notice(
                 f"{printable(program)} is running and still keeps a value on {printable(topic)}; it goes when that"
@@ -69,13 +73,32 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
     return run_interruptible(clear)
 
 
+def _looks_like_pattern(topic: str) -> bool:
+    from covey.mesh.topics.pattern import without_mqtt
+
+    return topic[-1:] in ("", "/") or "*" in without_mqtt(topic)
+
+
+async def _has_value(node: Node, topic: str, timeout: float) -> bool:
+    """Return whether one topic has a value, even if its name has a star."""
+    from covey.mesh.internal import even_if_incomplete
+
+    values = await even_if_incomplete(node.get(_pattern_for(topic), exact=True, timeout=timeout))
+    return any(value.topic == topic for value in values)
+
+
+def _pattern_for(topic: str) -> str:
+    """Return a valid pattern that matches a topic. Patterns cannot escape a star, but one matches any run of them."""
+    return re.sub(r"\*+", "*", topic)
+
+
 async def _program_that_keeps(node: Node, topic: str) -> str | None:
     """Return the name of the running program whose value is current in spite of the deletion, if one is found."""
     from covey.mesh.internal import current_values
 
     with suppress(TimeoutError, PermissionDenied):
         async with timers.timeout(_LOOKUP_TIME):
-            for value in await current_values(node, topic, inf, exact=True):
+            for value in await current_values(node, _pattern_for(topic), inf, exact=True):
                 if value.topic == topic and not (value.deleted or value.stored):
                     return value.publisher.name
     return None

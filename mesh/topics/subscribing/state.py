@@ -1,4 +1,4 @@
-"""How far a subscription has got at a publisher."""
+"""How far a subscription has got at a publisher, and which answers a read has."""
 
 from __future__ import annotations
 
@@ -7,9 +7,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from uuid import UUID
 
     from ...peer import Peer
     from ..pattern import TopicPattern
+    from ..state.named_holders import NamedHolders
+
+RETURN_TIME = 4.0
+"""Seconds for which reads expect a node that is restarting, or is about to load a new secret. This is less than their
+default timeout, so that a node that never returns causes no error."""
 
 
 class StreamState(enum.Enum):
@@ -39,3 +45,34 @@ class Respondent(NamedTuple):
     """The patterns of its keepers; None if it has never said whether it has any."""
     has_answered: bool
     is_present: bool
+    has_failed: bool = False
+    """Whether its keeper could not read its file. That does not count as an answer."""
+
+
+class KeeperAnswer(NamedTuple):
+    """The end of the stored messages that one node's keepers have sent to a `get`."""
+
+    stored: Sequence[TopicPattern]
+    named: NamedHolders | None
+    """The other nodes that hold matching values; None if the keeper has not said."""
+
+
+class Answers:
+    """What a `get` has learned about the nodes that it has asked, apart from their values.
+
+    Attributes:
+        begun: the peers that have begun to answer.
+        keepers: the latest complete answer of each node that has a keeper, including this node.
+        failed: the nodes whose keepers could not read everything.
+        presumed_running: the writers whose stored values were ignored, because only the keeper has seen them exit.
+        subscribers: the silent peers that subscribe to topics, and so may be keepers.
+        lost: the peers that have exited in the middle of their answer, or may only have been cut off.
+    """
+
+    def __init__(self) -> None:
+        self.begun: set[UUID] = set()
+        self.keepers: dict[UUID, KeeperAnswer] = {}
+        self.failed: set[UUID] = set()
+        self.presumed_running: set[UUID] = set()
+        self.subscribers: set[UUID] = set()
+        self.lost: dict[UUID, Peer] = {}

@@ -116,7 +116,31 @@ async def test_an_event_is_stored_for_programs_but_never_retained(world, tmp_pat
     await house.publish(panel, b"open")
     await panel.exit()
     assert await house.retained(await house.broker()) == [b"closed"] * has_value
-    assert await house.get() == data(await house.follow()) == [b"closed" if has_value else b"open"]
+    assert await house.get() == [b"closed" if has_value else b"open"]
+    assert data(await house.follow()) == [b"closed"] * has_value
+
+
+@pytest.mark.parametrize("options", [{}, {"latest": True}, {"max_age": 3600}])
+@simulated
+async def test_a_restarted_program_does_not_get_its_last_command_again(world, tmp_path, options):
+    house = House(world, tmp_path)
+    await house.keeper()
+    first = await house.follow(**options)
+    await house.command(pub, "open")
+    assert data(first) == [b"open"]
+    assert await house.follow(**options) == []
+
+
+@simulated
+async def test_a_keeper_gives_a_subscription_the_event_that_it_has_missed_in_an_outage(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    received = await house.follow()
+    with world.cut(house.host("display"), [house.host("keeper"), house.host("shell")]):
+        await asyncio.sleep(10)
+        await house.command(pub, "open")
+    await asyncio.sleep(15)
+    assert data(received) == [b"open"]
 
 
 @simulated
@@ -129,7 +153,7 @@ async def test_an_event_is_served_once_the_value_is_cleared(world, tmp_path):
     await house.command(clear)
     assert await house.get() == []
     await house.command(pub, "36")
-    assert await house.get() == data(await house.follow()) == [b"36"]
+    assert await house.get() == [b"36"]
 
 
 @simulated
@@ -487,12 +511,20 @@ async def test_a_retained_message_has_the_same_date_at_a_distant_broker(world, t
     assert abs(adopted.sent - original.sent) < 0.01
 
 
+@pytest.mark.parametrize("topic", ["house/", "house/*", "house/**", "house/#", "house/a**"])
 @simulated
-async def test_clear_says_that_it_takes_no_pattern(world, tmp_path, capsys):
+async def test_clear_refuses_a_pattern_unless_that_very_topic_has_a_value(world, tmp_path, capsys, topic):
     house = House(world, tmp_path)
     await house.keeper()
-    await run_command(house.host("shell"), clear, "house/**", discover="beacon")
-    assert "no wildcard" in capsys.readouterr().err
+    await house.command(pub, "21", "--retain")
+    assert await run_command(house.host("shell"), clear, topic, discover="beacon") == 1
+    output = capsys.readouterr()
+    assert "cleared house" not in output.out
+    assert "clear takes one topic, not a pattern" in output.err
+    await run_command(house.host("shell"), pub, topic, "22", "--retain", discover="beacon")
+    assert await run_command(house.host("shell"), clear, topic, discover="beacon") == 0
+    assert await run_command(house.host("shell"), clear, topic, discover="beacon") == 1
+    assert await house.get() == [b"21"]
 
 
 @pytest.mark.parametrize("age", [0, 5])

@@ -14,6 +14,7 @@ from covey.mesh import Node
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.pattern import TopicPattern
+from covey.mesh.topics.properties import KEEP
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.security.secret import Secret
 from tests.mesh.key_helpers import CertificateAuthority
@@ -74,12 +75,14 @@ class FakeKeeper:
     def __init__(self) -> None:
         self.read = 0
 
-    async def find(self, _pattern: TopicPattern, _since: int) -> AsyncIterator[list[StoredMessage]]:
+    async def find(
+        self, _pattern: TopicPattern, _since: int, **_options: object
+    ) -> AsyncIterator[list[StoredMessage]]:
         while self.read < PAGES:
             begin = 1 + self.read * PAGE
             self.read += 1
             yield [
-                StoredMessage(f"t/{n}", UUID(int=1), "a", n * 10**9, n * 10**9, 0, b"x" * SIZE)
+                StoredMessage(f"t/{n}", UUID(int=1), "a", n * 10**9, n * 10**9, KEEP, b"x" * SIZE)
                 for n in range(begin, begin + PAGE)
             ]
 

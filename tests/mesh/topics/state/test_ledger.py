@@ -52,7 +52,7 @@ class Store:
     def __init__(self):
         self.messages = []
 
-    async def find(self, pattern, since, publisher=None):
+    async def find(self, pattern, since, publisher=None, **_options):
         yield self.messages
 
 
