@@ -134,17 +134,19 @@ async def test_a_first_message_reaches_a_receiver_that_computes(world, way, befo
     ("way", "pattern", "error", "limit"),
     [
         ("publish", "sound", None, 1.5),
-        ("publish", "image", None, 4.5),
+        ("publish", "image", None, 63),
         ("publish", "image", RuntimeError(), 1.5),
-        ("whisper", "image", None, 4.5),
+        ("whisper", "image", None, 63),
         ("whisper", "image", RuntimeError(), 1.5),
     ],
 )
 @simulated
-async def test_a_first_message_waits_only_briefly_for_a_stopped_peer(world, way, pattern, error, limit):
+async def test_a_first_message_waits_for_a_stopped_peer_only_after_a_normal_end(
+    world, way, pattern, error, limit
+):
     camera, desk, _ = await start_unconnected(world, pattern)
     desk.stop()
-    assert await send_and_leave(camera, desk, way, 1, 10, error) < limit
+    assert limit - 3 < await send_and_leave(camera, desk, way, 1, 10, error) < limit
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -212,6 +214,8 @@ async def test_a_receiver_without_progress_is_given_up(world, way, mishap, size,
     desk.stop() if mishap == "stop" else desk.host.unplug()
     if mishap == "unplug" and way != "publish":
         limit = max(limit, 5)  # Even small whispers are waited for until the peer counts as dead.
+    if mishap == "stop" and size > 10:
+        limit = 63  # Its kernel cannot take the backlog, and it counts as dead only after a minute.
     assert await send_and_leave(camera, desk, way, 60, size) < limit
 
 

@@ -397,9 +397,9 @@ async def test_the_link_of_a_large_mesh_is_never_silent_for_the_settling_time_wh
         times = [at for at, packet in packets if packet.is_broadcast]
         return max(later - earlier for earlier, later in pairwise(times))
 
-    assert await longest_silence() < 0.4
+    assert await longest_silence() < 0.5
     link.latency = 0.001
-    assert await longest_silence() > 0.4
+    assert await longest_silence() > 0.5
 
 
 @SECRETS

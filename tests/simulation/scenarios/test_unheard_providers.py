@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import covey
+from covey.mesh.completeness.prefixes import PrefixQueries
 from covey.mesh.completeness.provider_queries import ProviderQueries
 from covey.tools.commands import call
 from covey.tools.nodes import incomplete_text
@@ -96,6 +97,7 @@ async def test_with_pinned_keys_members_reveal_only_that_it_is_silent(world, tmp
 async def test_it_has_no_name_if_the_members_cannot_be_asked(world, monkeypatch):
     mesh = await fleet(world)
     monkeypatch.setattr(ProviderQueries, "_handle_query", lambda *_: None)
+    monkeypatch.setattr(PrefixQueries, "_describe_if_silent", lambda *_: None)
     assert await outcomes(await mesh.add()) == {**ANSWERED, "": covey.NoRoute}
 
 
@@ -106,7 +108,7 @@ async def test_the_command_fails_and_names_it(world, capsys):
     assert await run_command(host, call, "reload", "now", "--all", discover="beacon") == 1
     output = capsys.readouterr()
     assert len(output.out.splitlines()) == 2
-    assert "'m3': other members list it" in output.err
+    assert "'m3': it is busy or suspended" in output.err
 
 
 @simulated
