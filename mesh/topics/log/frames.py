@@ -1,4 +1,4 @@
-"""The frames that nodes exchange if both send `CURSORS_PROPERTY`. `docs/internals/wire/topics.md` specifies them.
+"""The frames that nodes exchange if both send `wire.PROPERTY`. `docs/internals/wire/topics.md` specifies them.
 
 Each is a MessagePack array that begins with its tag. Its first byte is therefore at least 0x90, which tells it from the
 frames of keepers, traffic reports and interests.
@@ -13,7 +13,6 @@ from msgspec import Meta, Struct, msgpack
 
 from .batch import Number
 
-CURSORS_PROPERTY: Final = "X-Covey-Topic-Cursors"
 FIRST_BYTE: Final = 0x90
 """The lowest first byte of these frames."""
 MAX_STORED_PATTERNS: Final = 64
