@@ -19,7 +19,6 @@ and other iterators. `logs.py` keeps log handlers out of the loop, and `coroutin
 
 from __future__ import annotations
 
-import concurrent.futures.thread as _executors  # noqa: F401 - It cannot be imported once the main thread has ended.
 from typing import Any
 
 import covey

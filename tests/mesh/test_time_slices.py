@@ -123,6 +123,7 @@ def sender(name, send):
         job_results,
         plain_generator,
         sender("publish", lambda node, _: node.publish("t", 1)),
+        sender("publish_many", lambda node, _: node.publish_many("t", [1, 2])),
         sender("whisper", lambda node, other: node.whisper(other.uuid, b"")),
         sender("shout", lambda node, _: node.shout("group", b"")),
         plain_handler,
