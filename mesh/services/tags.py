@@ -14,7 +14,7 @@ from covey.transports.authentication import without_port
 
 from ..config import as_tags, checked_group
 from ..headers import HEADER_HOST
-from ..members.interface import Members
+from ..members.interface import BusyMember, Members
 from ..peer import Peer
 from ..trust_mode import Trust
 
@@ -84,6 +84,20 @@ class TagFilter:
         if has_own_tags(provider, tags, authority) or self._has_from_this_node(provider, tags):
             return True
         return any(inherits_tags(provider, agent, authority) for agent in self.owners(tags))
+
+    def needs(self, member: BusyMember, service: str, tags: Tags) -> bool:
+        """Whether a busy member may be a call's provider, or that provider's agent. Its machine is not known yet."""
+        if member.is_agent:
+            return member.may_have_tags(tags) and (bool(tags) or member.may_offer(service))
+        if not member.may_offer(service):
+            return False
+        return member.may_have_tags(tags) or self._has_agent_with(tags)
+
+    def _has_agent_with(self, tags: Tags) -> bool:
+        is_agent = HEADER_HOST in self._members.config.headers
+        if is_agent and tags.issubset(self._members.groups):
+            return True
+        return any(HEADER_HOST in peer.headers for peer in self.owners(tags))
 
     def owners(self, tags: Tags) -> list[Peer]:
         """Return the peers that have all of the tags by themselves."""

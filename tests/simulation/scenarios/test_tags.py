@@ -194,3 +194,57 @@ async def test_the_commands_take_tags(world, monkeypatch, capsys, command, argum
     shell = world.host("shell", farm.lan)
     await run_command(shell, command, "work", *arguments, "--tag", "gpu", discover="beacon")
     assert [line.split("\t")[-1] for line in capsys.readouterr().out.splitlines()] == ["tagged"] * 6
+
+
+def pause(process, how, seconds):
+    if how == "blocked":
+        process.block(seconds)
+    else:
+        process.stop()
+        asyncio.get_running_loop().call_later(seconds, process.resume)
+
+
+@pytest.mark.parametrize("how", ["blocked", "suspended"])
+@pytest.mark.parametrize("case", ["own tag", "agent's tag", "agent is busy", "agent calls"])
+@pytest.mark.parametrize("way", ["call", "stream"])
+@simulated
+async def test_a_new_caller_waits_only_for_busy_providers_with_the_tags(world, way, case, how):
+    farm = Farm(world)
+    host = world.host("machine", farm.lan)
+    await farm.bench("free", "arm")
+    paused = await farm.bench("busy", *(["gpu"] if case == "own tag" else []), host=host)
+    if case in ("agent's tag", "agent is busy"):
+        agent = await farm.node("agent", "gpu", host=host, headers=AGENT)
+        paused = agent if case == "agent is busy" else paused
+    await asyncio.sleep(10)
+    pause(paused, how, 20)
+    await asyncio.sleep(3)
+    if case == "agent calls":
+        caller = await farm.node("caller", "gpu", host=host, headers=AGENT)
+    else:
+        caller = await farm.node("caller")
+    began = world.now
+    waiting = ask(caller, way, "gpu")
+    assert await ask(caller, way, "arm") == "free"
+    with pytest.raises(covey.NoService, match="tag 'other'"):
+        await ask(caller, way, "other")
+    assert world.now - began < 5
+    assert await waiting == "busy"
+
+
+@simulated
+async def test_a_call_that_has_lost_its_provider_does_not_wait_for_a_busy_one_without_the_tags(world):
+    farm = Farm(world)
+    leaving = await farm.bench("leaving", "gpu")
+    plain = await farm.bench("plain")
+    await asyncio.sleep(10)
+    plain.block(40)
+    caller = await farm.node("caller")
+    running, waiting = (ask(caller, "call", "gpu", 4) for _ in range(2))
+    await asyncio.sleep(2)
+    began = world.now
+    await leaving.exit()
+    assert await running == "leaving"
+    with pytest.raises(covey.NoService):
+        await waiting
+    assert world.now - began < 10
