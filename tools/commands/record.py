@@ -94,7 +94,7 @@ def command(
     exact: bool,
     as_json: bool,
 ) -> int:
-    """Record all messages on one or more topics until Ctrl-C: kept (retained) values first, then live ones.
+    """Record all messages on one or more topics until Ctrl-C: their current values first, then live ones.
 
     {patterns} '' matches everything. --exact also applies to --trigger.
 

@@ -50,7 +50,7 @@ _LOSSES = {
 def command(
     topic: tuple[str, ...], options: MeshOptions, count: int | None, max_age: float | None, **flags: bool
 ) -> int:
-    r"""Print the messages of one or more topics: kept (retained) values first, then live ones. Default: all topics.
+    r"""Print the messages of one or more topics: their current values first, then live ones. Default: all topics.
 
     {patterns} A message that matches several patterns is printed once. Messages of different patterns may be printed
     in another order than they were published.
