@@ -108,6 +108,20 @@ async def test_a_waiting_invitation_sends_the_secret_that_its_machine_has_by_the
     assert secret_of(attic, tmp_path) == secret_of(kitchen, tmp_path)
 
 
+async def test_an_invitation_shows_how_to_add_a_seed_that_is_no_member(lan, tmp_path):
+    kitchen, server = lan(["kitchen", "server"]).hosts
+    ours = {"XDG_CONFIG_HOME": str(tmp_path / "kitchen")}
+    theirs = {"XDG_CONFIG_HOME": str(tmp_path / ".config")}
+    invitation = await kitchen.start([*COVEY, "invite", "--new", "--seed", server.address], env=ours)
+    await invitation.read_until("covey join")
+    command = invitation.errors().split("restart the seed: ")[1].splitlines()[0]
+    kitchen.shell(f'ssh() {{ cd {tmp_path} && sh -c "$2"; }}\n{command}')
+    seed = await server.start([*COVEY, "agent", "--gossip-bind", "tcp://*:5670"], env=theirs)
+    await seed.read_until("started")
+    invitation = await kitchen.start([*COVEY, "invite", "--json", "--seed", server.address], env=ours)
+    assert (await invitation.read_json())["codes"][-1].endswith(f"@{server.address}")
+
+
 async def test_unpaired_programs_advise_pairing_with_ipv6_alone(lan, home):
     hosts = lan(2).hosts
     for host in hosts:

@@ -288,6 +288,14 @@ async def test_a_body_is_checked(http, headers, body, status):
         assert len(await node.get("t")) == (status == 200)
 
 
+async def test_the_first_put_counts_its_subscriber(http, loopback, monkeypatch):
+    monkeypatch.setattr("covey.mqtt.exchange.mesh._SUBSCRIBERS_TIMEOUT", 60)  # This machine may be busy.
+    async with covey.Node(interface=loopback) as reader, reader.subscribe("t"), http() as (session, node, _):
+        await node.wait_for_peers(1, timeout=60)
+        async with session.put("/topics/t", data=b"42") as answer:
+            assert await answer.json() == {"received_by": 1}
+
+
 @pytest.mark.integration
 async def test_large_bodies_in_progress_share_a_budget(http, monkeypatch):
     monkeypatch.setattr(api, "MAX_BODY_BYTES", 50_000)
