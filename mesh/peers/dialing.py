@@ -7,6 +7,7 @@ dial-back instead, and its kernel's acknowledgement of the hub's message takes t
 
 from __future__ import annotations
 
+from collections.abc import Container
 from math import inf
 from uuid import UUID
 
@@ -220,10 +221,12 @@ class Dialing:
                 unreached.append(record)
         return unreached
 
-    def count_connecting(self, met_before: float) -> int:
+    def count_connecting(self, met_before: float, ignored: Container[UUID] = ()) -> int:
         """Return how many nodes that were met before a time are not peers yet, although no attempt has failed."""
         pending = (one for one in self._table.records.values() if one.path.meeting is Meeting.CONNECTING)
-        return sum(one.path.failure is None and one.met_at < met_before for one in pending)
+        return sum(
+            one.path.failure is None and one.met_at < met_before for one in pending if one.uuid not in ignored
+        )
 
     def plan_probe(self, record: PeerRecord) -> ProbePlan:
         """Return how to probe a peer now."""

@@ -38,6 +38,8 @@ async def check_meeting(
             async with timers.timeout(_TIMEOUT):
                 await _wait_for_other_host(node, own)
                 return []
+        if node._running.discovery.busy.unmet():
+            return []  # A program that computes has answered the roll call, so the hosts reach each other.
     # Those members may have been short programs that have ended.
     async with BeaconListener(host.used, ours.codec) as listener:
         running = members_in(heard) & members_in(await listener.listen(heard.listened))

@@ -83,15 +83,18 @@ class Newcomers:
             if 2 * (recent.added_bytes + size - needs_from) > recent.max_size:
                 # Counting from the start of the wait keeps a series of newcomers from prolonging it.
                 timeout = timeouts.FIRST_SUBSCRIBERS.at(self._host.round_trip(uuid))
+                is_late = self._clock() > began + timeouts.MAY_BE_BUSY
+                if is_late and self._host.excuses(uuid, began):
+                    self._deadlines[uuid] = self._clock() + timeout
                 if self._clock() < self._deadlines.setdefault(uuid, began + timeout):
                     awaited.append(uuid)
         return self._recipients.connecting(awaited)
 
     def _find(self) -> set[UUID]:
-        """Return the unconnected peers that may subscribe to a topic with recent `wait=True` messages."""
+        """Return the unconnected members that may subscribe to a topic with recent `wait=True` messages."""
         missing = self._recipients.missing()
         wanting = (uuid for uuid in missing if any(self._host.may_want(uuid, name) for name in self._topics))
-        return {*wanting, *self._recipients.unheard(self._topics)}
+        return {*wanting, *self._recipients.unheard(self._topics), *self._host.busy_subscribers(self._topics)}
 
     def _is_still_unreachable(self, uuid: UUID, deadline: float) -> bool:
         """Return whether a peer that was given up has neither connected nor ended its subscriptions since."""

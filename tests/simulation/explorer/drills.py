@@ -19,6 +19,7 @@ import covey
 from . import interest, programs
 from .faults import PATIENT_TIMEOUTS, Harm
 from .requests import DRAIN_TIME
+from .security import PinnedKeys
 from .sensors import Sensor
 from .streams import SHARED_TOPIC, Stream, number_of
 
@@ -145,6 +146,22 @@ class Drills:
         for _ in range(3):
             await sensor.report()
             await asyncio.sleep(self._random.choice((0, 5)))
+
+    @_drill
+    async def busy_subscriber(self):
+        """A short program reaches a subscriber that computes, or that is stopped while a third member runs."""
+        busy, _ = await self._start([programs.subscribe("s/")], [programs.subscribe("")])
+        sensor = Sensor(self._scenario, self._members[2])
+        kind = self._random.choice(("block", "block", "stop"))
+        fault = asyncio.create_task(self._faults.apply(kind, busy.member, self._random.uniform(15, 45)))
+        await asyncio.sleep(self._random.uniform(2, 10))
+        layout = self._scenario.layout
+        await sensor.report(wait=layout.is_slow or self._random.random() < 0.5)
+        await fault
+        await self._settle()
+        # Members describe a silent one only by datagram, and with pinned keys only if they all pin the same ones.
+        if layout.kind != "no udp" and not isinstance(self._scenario.security, PinnedKeys):
+            sensor.check_all("although it was only busy")
 
     @_drill
     async def late_topics(self):

@@ -30,7 +30,7 @@ _WEIGHTS = {
     "unplug": 4, "silence": 4, "lose": 3, "cut": 2, "cut_one_way": 3, "cut_protocol": 2, "partition": 1, "reset": 2,
     "throttle": 2, "delay": 2, "move": 2, "disturb_router": 2, "drop_multicast": 1,
     "roam": 2, "drop_handshakes": 2, "congest": 3, "flap": 5,
-    "stop": 4, "block": 1, "slow_down": 1, "kill": 3, "crash": 2, "restart": 3, "burst": 2,
+    "stop": 3, "block": 3, "slow_down": 1, "kill": 3, "crash": 2, "restart": 3, "burst": 2,
 }  # fmt: skip
 KINDS = tuple(_WEIGHTS)
 _MOMENTS = (

@@ -28,7 +28,7 @@ class Sensor:
             await self.report()
             await asyncio.sleep(self._random.uniform(0, 15))
 
-    async def report(self):
+    async def report(self, *, wait=True):
         """Run once. Every subscriber that no fault has affected must have the readings afterwards."""
         scenario = self._scenario
         count = self._random.choice((1, 1, 20))
@@ -36,7 +36,7 @@ class Sensor:
 
         async def publish(run):
             for _ in range(count):
-                await run.publish(self._topic, 100, wait=True)
+                await run.publish(self._topic, 100, wait=wait)
             has_published.set()
 
         self.member.programs = [programs.watch, publish]
@@ -54,6 +54,11 @@ class Sensor:
         for stream in streams:
             if stream.opened_at <= since and scenario.faults.last_fault(run, stream.run) <= since:
                 self._check(run, stream, "although nothing was wrong")
+
+    def check_all(self, circumstance):
+        """Check that every subscriber has the readings of the last run, whatever the faults were."""
+        for stream in self._running_subscriptions():
+            self._check(self.member.run, stream, circumstance)
 
     def check_claims(self):
         """Check after healing that a run without a warning has delivered, whatever the faults were."""

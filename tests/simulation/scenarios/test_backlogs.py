@@ -251,4 +251,4 @@ async def test_a_signal_gives_up_plain_messages_and_a_second_one_all(
     await asyncio.sleep(1)
     assert len(handled) == len(signals_at)
     assert (len(received) == 100) == is_delivered
-    assert is_delivered or seconds < signals_at[-1] + 2
+    assert is_delivered or seconds < signals_at[-1] + 6  # The final numbers may take 5 s on this link.

@@ -7,7 +7,12 @@ import pytest
 
 import covey
 from covey.discovery.announce.roll_call import ROLL_CALL_PREFIX
+from covey.tools.commands import find as find_command
+from covey.tools.commands import pub
 from tests.simulation import UDP, simulated
+from tests.simulation.commands import run_command
+
+pytestmark = pytest.mark.integration
 
 BLOCK = 20.0
 IMAGE = bytes(100_000)
@@ -126,6 +131,8 @@ OPERATIONS = [
     publish,
     publish_with_wait,
     export,
+    upload,
+    flush,
     whisper,
     whisper_much,
     call,
@@ -214,6 +221,49 @@ async def test_a_timeout_names_the_busy_member(world, how, has_third):
             await node.current("state/level", timeout=5)
 
     await mesh.job(ask)
+
+
+@pytest.mark.parametrize(
+    ("module", "arguments", "status", "names_it", "limit"),
+    [
+        (find_command, ["web"], 1, True, 8),
+        (find_command, ["ftp"], 1, False, 3),
+        (pub, ["jobs/done", "one"], 0, False, BLOCK),
+    ],
+    ids=["find", "find another", "pub"],
+)
+@SITUATIONS
+@simulated
+async def test_commands_do_not_take_it_for_absent(
+    world, capsys, how, has_third, module, arguments, status, names_it, limit
+):
+    mesh = await Mesh(world).start(has_third=has_third)
+    mesh.pause(how)
+    await asyncio.sleep(3)
+    began = world.now
+    assert (
+        await run_command(world.host("operator", mesh.lan), module, *arguments, discover="beacon") == status
+    )
+    assert world.now - began < limit
+    output = capsys.readouterr()
+    is_alone = not has_third and status == 1
+    assert output.err.count("'worker' is busy or suspended") == (names_it or is_alone)
+    assert not (names_it and "nobody offers" in output.err)
+    assert module is not pub or "received by 1 node\n" in output.out
+
+
+@simulated
+async def test_retain_waits_for_a_busy_keeper(world, tmp_path):
+    mesh = await Mesh(world).start(has_third=False)
+    await mesh.worker.enter(mesh.worker.call(mesh.worker.node.keeper, "house/", tmp_path / "keeper"))
+    mesh.pause("blocked")
+
+    async def retain(node):
+        with pytest.raises(covey.NotStored, match="worker did not answer in time"):
+            await node.retain("house/level", 1, timeout=5)
+        await node.retain("house/level", 2, timeout=60)
+
+    await mesh.job(retain)
 
 
 @pytest.mark.parametrize("seconds", [2, BLOCK])

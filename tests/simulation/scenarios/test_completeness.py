@@ -399,6 +399,7 @@ async def test_the_link_of_a_large_mesh_is_never_silent_for_the_settling_time_wh
 
     assert await longest_silence() < 0.5
     link.latency = 0.001
+    link.jitter = 0.0
     assert await longest_silence() > 0.5
 
 
