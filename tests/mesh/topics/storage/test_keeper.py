@@ -100,9 +100,9 @@ async def test_subscribers_that_were_there_before_a_keeper_get_what_is_new_to_th
         async with late.subscribe("") as news:
             await storing.wait_subscribed("new", 2)
             async with storing.keeper("", tmp_path / "a.db"):
-                assert [(await anext(news)).value for _ in range(2)] == [1, 2]
+                assert (await anext(news)).value == 1
                 await storing.publish("end", b"")
-                assert [(await anext(heard)).topic] == ["end"]
+                assert [(await anext(one)).topic for one in (heard, news)] == ["end", "end"]
 
 
 _KEEPER = """
