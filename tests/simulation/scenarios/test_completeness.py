@@ -385,22 +385,16 @@ async def test_a_seed_tells_a_short_program_how_long_a_distant_subscriber_needs(
     assert has_waited == bool(received) == (topic == "reading")
 
 
+@pytest.mark.parametrize("latency", [0.5, 0.001])
 @simulated
-async def test_the_link_of_a_large_mesh_is_never_silent_for_the_settling_time_while_it_is_slow(world):
-    await established(world, link := world.link(latency=0.5), 27)
+async def test_the_link_of_a_large_mesh_is_never_silent_for_the_settling_time_if_it_is_slow(world, latency):
+    await established(world, world.link(latency=latency), 27)
+    await asyncio.sleep(15)
     packets = world.capture()
-
-    async def longest_silence():
-        await asyncio.sleep(15)
-        packets.clear()
-        await asyncio.sleep(8)
-        times = [at for at, packet in packets if packet.is_broadcast]
-        return max(later - earlier for earlier, later in pairwise(times))
-
-    assert await longest_silence() < 0.5
-    link.latency = 0.001
-    link.jitter = 0.0
-    assert await longest_silence() > 0.5
+    await asyncio.sleep(8)
+    times = [at for at, packet in packets if packet.is_broadcast]
+    longest_silence = max(later - earlier for earlier, later in pairwise(times))
+    assert (longest_silence < 0.5) == (latency == 0.5)
 
 
 @SECRETS
