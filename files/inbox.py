@@ -13,7 +13,7 @@ from uuid import UUID
 from covey.errors import ResourceError, ServiceError, TransferError
 from covey.system.interface_lookup import interface_addresses, is_wireless
 from covey.system.threads import run_in_thread
-from covey.util.marks import asynchronous
+from covey.util.marks import asynchronous, built_in
 from covey.util.sizes import size_text
 from covey.util.unexpected import stop_task
 from covey.util.values import Value
@@ -162,6 +162,7 @@ class FileInbox:
         if self._closing:
             await asyncio.wait(self._closing, timeout=_CLOSING_TIME)
 
+    @built_in
     async def _receive(self, call: Call) -> AsyncIterator[bytes]:
         """Run a transfer, and yield its reports until it fails or the sender ends the call."""
         offer = request_of(call, Offer)
@@ -200,6 +201,7 @@ class FileInbox:
             self._arrivals.append(Arrival(name, sender, verdict.outcome, verdict.error, verdict.received))
             self._has_changed.set()
 
+    @built_in
     async def _relay(self, call: Call) -> AsyncIterator[bytes]:
         """Pass blocks on to another receiver."""
         fetch = request_of(call, Fetch)

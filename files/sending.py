@@ -25,7 +25,7 @@ from covey.mesh.headers import HEADER_HOST
 from covey.mesh.internal import check_may_call, recipients_of, unheard_providers
 from covey.mesh.services.tags import checked_tags
 from covey.util.durations import check_duration
-from covey.util.marks import asynchronous
+from covey.util.marks import asynchronous, built_in
 from covey.util.timers import wait_event
 from covey.util.unexpected import run_until_one_ends
 from covey.util.values import Value
@@ -363,11 +363,13 @@ class Sending:
             raise ServiceError("the caller is not part of this transfer")
         return receiver
 
+    @built_in
     async def _serve_manifest(self, call: Call) -> AsyncIterator[bytes]:
         self._receiver_of(call)
         for start in range(0, len(self._encoded_manifest), BLOCK_SIZE):
             yield self._encoded_manifest[start : start + BLOCK_SIZE]
 
+    @built_in
     async def _serve_orders(self, call: Call) -> AsyncIterator[bytes]:
         receiver = self._receiver_of(call)
         has_order = self._has_order[receiver.uuid]
@@ -381,6 +383,7 @@ class Sending:
                 yield wire.encode(Order())
             await wait_event(has_order, wire.PING_INTERVAL)
 
+    @built_in
     async def _serve_blocks(self, call: Call) -> AsyncIterator[bytes]:
         self._receiver_of(call)
         for numbers in request_of(call, Fetch).batches:

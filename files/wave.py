@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
+from uuid import UUID
 
 from covey.errors import PermissionDenied
 from covey.mesh.internal import multicast_receivers, multicast_threshold
+from covey.util.logs import get_logger
 from covey.util.timers import wait_event
 
 from .block_sets import in_one_and_in_several, numbers_in, set_of
@@ -19,6 +21,7 @@ from .wire import Order, Phase
 if TYPE_CHECKING:
     from covey.mesh.node import Node
 
+_log = get_logger(__name__)
 _MIN_MEMBERS: Final = 2
 _MIN_SIZE: Final = 256 << 10
 """Bytes that a machine must lack to join a wave. Fewer are fetched sooner than multicast starts."""
@@ -26,11 +29,11 @@ _GATHERING_TIME: Final = 3.0
 """Seconds for which the first machines that are ready wait for others that are still checking what they have."""
 _PROBE: Final = bytes(24_000)
 """A message that makes the topic busy enough for multicast, but is cheap to copy where there is none."""
-_PROBE_INTERVAL: Final = 0.1
+_SUBSCRIBING_TIME: Final = 1.0
 _PROBE_TIME: Final = 2.0
 _QUIET_PROBE_TIME: Final = 0.25
 """Seconds for which nothing is fetched during the first probe. Multicast starts much sooner where it works."""
-_REACHING_TIME: Final = 0.75
+_REACHING_TIME: Final = 0.5
 """Seconds for which the members that multicast has reached wait for the others."""
 _MAX_LAG: Final = 1.0
 """Seconds by which a member may be behind the middle one."""
@@ -41,6 +44,7 @@ _MAX_WINDOW: Final = 64
 _STALL_TIME: Final = 10.0
 _FIRST_RETRY: Final = 2.0
 _POLL_INTERVAL: Final = 0.02
+_IDLE_INTERVAL: Final = 0.1
 
 
 class Wave:
@@ -85,7 +89,7 @@ class Wave:
             finally:
                 self._keep_only([])
                 self._scheduler.is_sender_free = True
-            await asyncio.sleep(pause if is_worthwhile else _PROBE_INTERVAL)
+            await asyncio.sleep(pause if is_worthwhile else _IDLE_INTERVAL)
             if is_worthwhile:
                 pause *= 2
 
@@ -110,7 +114,7 @@ class Wave:
                 one
                 for one in receivers.values()
                 if one.report.phase == Phase.CHECKING
-                and (one.is_responsive(now) or now - one.called_at < MAX_SILENCE / 2)
+                and (one.is_responsive(now) or now - one.called_at < MAX_SILENCE)
             ]
             if not checking or len(checking) + len(self._candidates()) < threshold:
                 return
@@ -121,26 +125,27 @@ class Wave:
         self._invited = candidates
         for receiver in candidates:
             receiver.order(Order(listen=True))
-        started_at = time.monotonic()
-        probed_at = 0.0
-        reached_at = None
-        reached: list[Receiver] = []
-        while (now := time.monotonic()) < started_at + _PROBE_TIME:
-            subscribers, by_multicast = multicast_receivers(self._node, self._topic)
-            reached = [one for one in candidates if one.uuid in by_multicast]
-            if len(reached) >= _MIN_MEMBERS:
-                reached_at = reached_at or now
-                if len(reached) == len(candidates) or now > reached_at + _REACHING_TIME:
-                    break
-            elif now > started_at + _QUIET_PROBE_TIME:
-                self._scheduler.is_sender_free = True
-            is_complete = all(one.uuid in subscribers for one in candidates)
-            has_waited = now > started_at + _QUIET_PROBE_TIME
-            if (is_complete or has_waited) and now > probed_at + _PROBE_TIME / 2:
-                probed_at = now
-                await self._node.publish(self._topic, _PROBE)
+        wanted = {one.uuid for one in candidates}
+        await self._node.publish(self._topic, b"")  # A topic has subscribers only once it exists.
+        for _poll in _polls(_SUBSCRIBING_TIME):
+            subscribers, _ = multicast_receivers(self._node, self._topic)
+            if wanted <= subscribers:
+                break
             await asyncio.sleep(_POLL_INTERVAL)
-        self._keep_only(reached)
+        await self._node.publish(self._topic, _PROBE)
+        waited_for_rest = 0.0
+        reached: set[UUID] = set()
+        for seconds in _polls(_PROBE_TIME):
+            await asyncio.sleep(_POLL_INTERVAL)
+            _, reached = multicast_receivers(self._node, self._topic)
+            if len(wanted & reached) >= _MIN_MEMBERS:
+                waited_for_rest += _POLL_INTERVAL
+            elif seconds > _QUIET_PROBE_TIME:
+                self._scheduler.is_sender_free = True
+            if wanted <= reached or waited_for_rest > _REACHING_TIME:
+                break
+        _log.info("multicast reaches %d of %d machines", len(wanted & reached), len(wanted))
+        self._keep_only([one for one in candidates if one.uuid in reached])
 
     async def _publish(self) -> None:
         """Publish what at least two members lack, at the pace of the faster half."""
@@ -196,10 +201,22 @@ class Wave:
 
     def _keep_only(self, members: list[Receiver]) -> None:
         for receiver in set(self._invited).difference(members):
+            if receiver.is_in_wave and self._scheduler.lacks_blocks(receiver):
+                _log.info(
+                    "a machine leaves the wave at message %d of %d",
+                    receiver.report.position,
+                    len(self._sent_at) - 1,
+                )
             receiver.is_in_wave = False
             receiver.order(Order(listen=False))
         self._invited = members
 
     async def _wait_for_report(self) -> None:
         self._has_report.clear()
-        await wait_event(self._has_report, _PROBE_INTERVAL)
+        await wait_event(self._has_report, _IDLE_INTERVAL)
+
+
+def _polls(seconds: float) -> Iterator[float]:
+    """Yield the time waited before each poll. Counting polls instead of reading a clock allows for a busy sender."""
+    for number in range(round(seconds / _POLL_INTERVAL)):
+        yield number * _POLL_INTERVAL

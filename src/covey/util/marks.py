@@ -51,9 +51,10 @@ def fast_path(value: FastPath) -> Callable[[T], T]:
 
 
 def built_in(target: T) -> T:
-    """Mark covey's own authenticators, which may run under the loop's lock, and the security classes that take one.
+    """Mark covey's own authenticators and service handlers, which may run under the loop's lock.
 
-    Subclasses do not inherit the mark, as they may be the application's.
+    The security classes that take an authenticator have the mark too. Subclasses do not inherit it, as they may be the
+    application's.
     """
     return _mark(target, "_built_in", value=True)
 

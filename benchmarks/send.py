@@ -1,0 +1,443 @@
+"""Puts files on many machines with `covey send`, uftp and rsync (Linux only).
+
+    python -m benchmarks.send
+    python -m benchmarks.send --cases plain --receivers 2 3 20 --programs covey
+    python -m benchmarks.send --cases plain --link 1000 --megabytes 500
+
+Every machine is a network namespace on one bridge, and can send at the speed of `--link`. The receivers are already
+waiting. The cases are:
+
+    plain         one file
+    no-multicast  the network drops multicast
+    loss          one receiver drops 1% of its frames
+    slow          one receiver's port has a fifth of the speed
+    stopped       one receiver is stopped after 30% of the data
+    killed        one receiver is killed then
+    late          one receiver starts only then
+    small-files   a folder of `--files` files
+    changed       that folder again, with new times, and new content in 2% of its files
+    unchanged     that folder again
+
+The time runs from the start of the sender's command until all receivers without a fault have the content, which is then
+compared with the source. The copies' time begins with the first 200 kB instead, and is divided by the time that the
+data alone takes on the link. Bytes are the sender's Ethernet frames of all protocols. The sender's CPU time includes
+its start, its hashing, and the kernel's delivery to the receivers, which virtual interfaces charge to it. Memory is the
+peak resident size of the sender and of a receiver; rsync has several processes, and so no such figures.
+
+covey and uftp encrypt, and rsync sends one unencrypted copy to each daemon at once. uftp knows its receivers, and has
+large blocks, short timers, and buffers of 4 MiB if `net.core.rmem_max` allows. It has no flow control, so it runs at
+95% of the link, and at 60% if that is slow; the table shows the faster run.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from benchmarks.fan_out.workers import cpu_time_of
+
+import covey
+from tests.lan import Host, Lan
+from tests.waiting import blocking_until
+
+CASES = (
+    "plain",
+    "no-multicast",
+    "loss",
+    "slow",
+    "stopped",
+    "killed",
+    "late",
+    "small-files",
+    "changed",
+    "unchanged",
+)
+_FOLDER_CASES = ("small-files", "changed", "unchanged")
+_FAULT_CASES = ("slow", "stopped", "killed", "late")
+_NAME = "data"
+_FIRST_DATA = 200_000
+_SETTLE_TIME = 1.0
+"""Seconds for the receivers to find each other, or to join their group, before the sender starts."""
+_UFTP_OPTIONS = ("-I", "eth0", "-B", str(4 << 20), "-x", "0")
+_UFTP_RATES = (0.95, 0.6)
+_HEADINGS = (
+    "case",
+    "receivers",
+    "program",
+    "time, s",
+    "copies' time",
+    "bytes per byte",
+    "sender CPU, s/GB",
+    "receiver CPU, s/GB",
+    "memory, MB",
+)
+
+
+class Setup(NamedTuple):
+    """A network, and what is sent."""
+
+    case: str
+    receivers: int
+    megabits: int
+    megabytes: int
+    files: int
+    folder: str
+
+    @property
+    def copy_time(self) -> float:
+        """The seconds that the data takes on the link."""
+        return 8 * self.megabytes / self.megabits
+
+
+class Result(NamedTuple):
+    """The figures of one transfer; times are seconds, and memory is in bytes."""
+
+    seconds: float
+    sending_seconds: float
+    wire_bytes: int
+    sender_cpu: float
+    receiver_cpu: float
+    sender_memory: int
+    receiver_memory: int
+
+
+class Program(Protocol):
+    """The commands of a program that is compared."""
+
+    def receiver(self, number: int, inbox: Path) -> list[str]:
+        """Return the command of a receiver."""
+
+    def sender(self, source: Path, hosts: Sequence[Host]) -> list[str]:
+        """Return the command that sends to these receivers."""
+
+    def is_ready(self, log: Path) -> bool:
+        """Whether a receiver with this output needs no more than `_SETTLE_TIME`."""
+
+
+class Covey:
+    """`covey send` and `covey receive`."""
+
+    def receiver(self, number: int, inbox: Path) -> list[str]:
+        """Implement `Program.receiver`."""
+        return [sys.executable, "-m", "covey", "receive", str(inbox), "--name", f"machine{number}"]
+
+    def sender(self, source: Path, hosts: Sequence[Host]) -> list[str]:
+        """Implement `Program.sender`."""
+        return [sys.executable, "-m", "covey", "send", str(source), "--count", str(len(hosts))]
+
+    def is_ready(self, log: Path) -> bool:
+        """Implement `Program.is_ready`."""
+        return "waiting for files" in log.read_text()
+
+
+class Uftp(NamedTuple):
+    """uftp at a rate in kbit/s."""
+
+    rate: int
+
+    def receiver(self, number: int, inbox: Path) -> list[str]:
+        """Implement `Program.receiver`."""
+        options = ["-d", "-t", "-U", f"0x{number + 1:08x}", "-K", "ec:prime256v1", "-D", str(inbox)]
+        return ["uftpd", *_UFTP_OPTIONS, *options]
+
+    def sender(self, source: Path, hosts: Sequence[Host]) -> list[str]:
+        """Implement `Program.sender`."""
+        ids = ",".join(f"0x{number + 1:08x}" for number in range(len(hosts)))
+        tuning = f"-R {self.rate} -b 1400 -r 0.05:0.02:2 -s 50 -Y aes128-gcm -h sha256 -e ecdh_ecdsa".split()
+        return ["uftp", *_UFTP_OPTIONS, *tuning, "-H", ids, str(source)]
+
+    def is_ready(self, log: Path) -> bool:
+        """Implement `Program.is_ready`."""
+        return True
+
+
+class Rsync:
+    """One rsync for each receiver's daemon."""
+
+    def receiver(self, number: int, inbox: Path) -> list[str]:
+        """Implement `Program.receiver`."""
+        settings = inbox.with_suffix(".conf")
+        account = f"uid = {os.getuid()}\ngid = {os.getgid()}\n"
+        settings.write_text(
+            f"use chroot = no\n{account}log file = /dev/null\n[in]\npath = {inbox}\nread only = no\n"
+        )
+        return ["rsync", "--daemon", "--no-detach", f"--config={settings}"]
+
+    def sender(self, source: Path, hosts: Sequence[Host]) -> list[str]:
+        """Implement `Program.sender`."""
+        script = 'source=$1; shift; for address; do rsync -a "$source" "$address::in" & done; wait'
+        return ["sh", "-c", script, "sh", str(source), *(host.address for host in hosts)]
+
+    def is_ready(self, log: Path) -> bool:
+        """Implement `Program.is_ready`."""
+        return True
+
+
+def _write_source(source: Path, setup: Setup, *, changes: float = 0.0) -> None:
+    """Write the file or the folder. Only the share `changes` of its files differs between two calls."""
+    if setup.case not in _FOLDER_CASES:
+        with source.open("wb") as file:
+            for _ in range(setup.megabytes):
+                file.write(os.urandom(1_000_000))
+        return
+    content = random.Random(1)
+    choice = random.Random(2)
+    for number in range(setup.files):
+        path = source / str(number // 50) / str(number)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        data = content.randbytes(content.randrange(2_000_000 * setup.megabytes // setup.files))
+        path.write_bytes(os.urandom(len(data)) if choice.random() < changes else data)
+
+
+def _shape(lan: Lan, setup: Setup) -> None:
+    victim = lan.hosts[-1]
+    port = victim.links["eth0"].port
+    for host in lan.hosts:
+        host.shell(f"tc qdisc add dev eth0 root tbf rate {setup.megabits}mbit burst 256k limit 1500k")
+        if setup.case == "no-multicast":
+            _drop(host, "ip daddr 224.0.0.0/4")
+    if setup.case == "slow":
+        lan.switch.run(
+            f"tc qdisc add dev {port} root tbf rate {setup.megabits * 200}kbit burst 128k limit 1000k"
+        )
+    if setup.case == "loss":
+        # The port segments first, because a loss would otherwise hit 44 frames at once.
+        lan.switch.run(f"ip link set {port} gso_max_segs 1")
+        _drop(victim, "iifname eth0 numgen random mod 100 < 1")
+
+
+def _drop(host: Host, match: str) -> None:
+    host.shell(
+        f"nft 'table ip loss {{ chain input {{ type filter hook input priority 0; {match} drop; }}; }}'"
+    )
+
+
+def _spawn(host: Host, command: Sequence[str], log: Path, stack: ExitStack) -> int:
+    """Start a program, and return its process ID. It is not waited for before the end, so its figures stay readable."""
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            host.command(command), stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0
+        )
+    stack.callback(process.wait)
+    stack.callback(os.killpg, process.pid, signal.SIGKILL)
+    return process.pid
+
+
+def _has_ended(pid: int) -> bool:
+    return os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+
+
+def _cpu_time(pid: int) -> float:
+    """Return the CPU seconds of a process, and of its children that have ended."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return cpu_time_of(pid) + (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+
+
+def _peak_memory(pid: int) -> int:
+    """Return the peak resident size of a process, or 0 if it has ended."""
+    _, found, rest = Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")
+    return 1024 * int(rest.split()[0]) if found else 0
+
+
+def _bytes_sent(pid: int) -> int:
+    """Return what the host of a process has sent."""
+    return int(Path(f"/proc/{pid}/net/dev").read_text().partition("eth0:")[2].split()[8])
+
+
+class _Run:
+    """The machines of one measurement."""
+
+    def __init__(self, program: Program, setup: Setup, stack: ExitStack) -> None:
+        self._program = program
+        self._setup = setup
+        self._stack = stack
+        self._root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=setup.folder)))
+        lan = stack.enter_context(Lan(setup.receivers + 1))
+        _shape(lan, setup)
+        self._sender, *self._hosts = lan.hosts
+        self._observer = _spawn(self._sender, ["sleep", "infinity"], self._root / "observer.log", stack)
+        self.source = self._root / _NAME
+        _write_source(self.source, setup)
+        self._pids = [
+            self._start_receiver(number) for number in range(setup.receivers - (setup.case == "late"))
+        ]
+        logs = [self._root / f"{number}.log" for number in range(len(self._pids))]
+        blocking_until(lambda: all(map(program.is_ready, logs)), timeout=120)
+        time.sleep(_SETTLE_TIME)
+
+    def _start_receiver(self, number: int) -> int:
+        inbox = self._root / str(number)
+        inbox.mkdir()
+        command = self._program.receiver(number, inbox)
+        return _spawn(self._hosts[number], command, inbox.with_suffix(".log"), self._stack)
+
+    def _cause_fault(self) -> None:
+        if self._setup.case == "late":
+            self._start_receiver(self._setup.receivers - 1)
+        elif self._setup.case != "slow":
+            os.killpg(self._pids[-1], signal.SIGSTOP if self._setup.case == "stopped" else signal.SIGKILL)
+
+    def send(self) -> Result:
+        """Send the source, and check the copies. Raises TimeoutError if a receiver without a fault lacks it."""
+        setup = self._setup
+        has_fault = setup.case in _FAULT_CASES
+        healthy = self._pids[: setup.receivers - has_fault]
+        copies = [self._root / str(number) / _NAME for number in range(len(healthy))]
+        receiver_cpu = sum(map(_cpu_time, healthy))
+        sent_before = _bytes_sent(self._observer)
+        began = time.monotonic()
+        sending_since = began
+        memory = 0
+        command = self._program.sender(self.source, self._hosts)
+        pid = _spawn(self._sender, command, self._root / "sender.log", self._stack)
+
+        def is_complete() -> bool:
+            nonlocal sending_since, has_fault, memory
+            sent = _bytes_sent(self._observer) - sent_before
+            memory = max(memory, _peak_memory(pid))
+            if sent < _FIRST_DATA:
+                sending_since = time.monotonic()
+            if has_fault and sent > 300_000 * setup.megabytes:
+                has_fault = False
+                self._cause_fault()
+            # A file gets its name when it is complete, but only covey does that for a folder.
+            return _has_ended(pid) or (
+                setup.case not in _FOLDER_CASES and all(copy.exists() for copy in copies)
+            )
+
+        blocking_until(
+            is_complete,
+            timeout=120 + 4 * setup.receivers * setup.copy_time + setup.files / 100,
+            interval=0.02,
+        )
+        blocking_until(lambda: all(copy.exists() for copy in copies), timeout=_SETTLE_TIME)
+        ended = time.monotonic()
+        result = Result(
+            ended - began,
+            ended - sending_since,
+            _bytes_sent(self._observer) - sent_before,
+            self._final_cpu_time(pid),
+            (sum(map(_cpu_time, healthy)) - receiver_cpu) / len(healthy),
+            memory,
+            _peak_memory(healthy[0]),
+        )
+        if any(
+            subprocess.run(["diff", "-rq", self.source, copy], capture_output=True).returncode
+            for copy in copies
+        ):
+            raise TimeoutError("a copy differs from the source")
+        return result
+
+    def _final_cpu_time(self, pid: int) -> float:
+        """Return the sender's CPU time after giving it a moment to end, because only then do its children count."""
+        with suppress(TimeoutError):
+            blocking_until(lambda: _has_ended(pid), timeout=_SETTLE_TIME)
+        return _cpu_time(pid)
+
+
+def measure(program: Program, setup: Setup) -> Result:
+    """Run one case. Raises TimeoutError if the program does not complete it."""
+    with ExitStack() as stack:
+        run = _Run(program, setup, stack)
+        if setup.case in ("changed", "unchanged"):
+            run.send()
+        if setup.case == "changed":
+            _write_source(run.source, setup, changes=0.02)
+        return run.send()
+
+
+def _fastest_uftp(setup: Setup) -> Result:
+    results = []
+    for share in _UFTP_RATES:
+        if results and (setup.case in _FOLDER_CASES or min(results).seconds < setup.copy_time / share + 1):
+            break
+        with suppress(TimeoutError):  # uftp aborts receivers that it has overloaded.
+            results.append(measure(Uftp(round(1000 * setup.megabits * share)), setup))
+    if not results:
+        raise TimeoutError("uftp has failed at every rate")
+    return min(results)
+
+
+PROGRAMS = {
+    "covey": lambda setup: measure(Covey(), setup),
+    "uftp": _fastest_uftp,
+    "rsync": lambda setup: measure(Rsync(), setup),
+}
+
+
+def _row(name: str, setup: Setup) -> list[object]:
+    known = [setup.case, setup.receivers, name]
+    if name == "uftp" and setup.case in ("no-multicast", "changed", "unchanged"):
+        return [*known, "not run"]
+    try:
+        result = PROGRAMS[name](setup)
+    except TimeoutError:
+        return [*known, "incomplete"]
+    gigabytes = setup.megabytes / 1000
+    return [
+        *known,
+        f"{result.seconds:.1f}",
+        f"{result.sending_seconds / setup.copy_time:.2f}",
+        f"{result.wire_bytes / gigabytes / 1e9:.3f}",
+        f"{result.sender_cpu / gigabytes:.1f}",
+        f"{result.receiver_cpu / gigabytes:.1f}",
+        "" if name == "rsync" else f"{result.sender_memory / 1e6:.0f}, {result.receiver_memory / 1e6:.0f}",
+    ]
+
+
+def _print_row(cells: Sequence[object]) -> None:
+    print("|", " | ".join(map(str, cells)), "|", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    default = "default: %(default)s"
+    parser.add_argument(
+        "--cases", nargs="+", choices=CASES, default=CASES, metavar="CASE", help="default: all"
+    )
+    parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=[*PROGRAMS], help=default)
+    parser.add_argument("--receivers", type=int, nargs="+", default=[5], help=default)
+    parser.add_argument("--link", type=int, default=100, help=f"Mbit/s; {default}")
+    parser.add_argument(
+        "--megabytes", type=int, default=60, help=f"the size of the file or folder; {default}"
+    )
+    parser.add_argument("--files", type=int, default=6000, help=f"the files in a folder; {default}")
+    parser.add_argument("--folder", default="/dev/shm", help=f"where all copies are stored; {default}")
+    arguments = parser.parse_args()
+    for name in {"uftp", "rsync"}.intersection(arguments.programs):
+        if shutil.which(name) is None:
+            parser.error(f"{name} is missing; run `apt install {name}`, or choose others with --programs")
+    _print_row(_HEADINGS)
+    _print_row(["---:"] * len(_HEADINGS))
+    with tempfile.TemporaryDirectory() as folder:
+        os.environ["COVEY_SECRET_FILE"] = f"{folder}/secret"
+        covey.Secret.generate().save(f"{folder}/secret")
+        for case, receivers, name in itertools.product(
+            arguments.cases, arguments.receivers, arguments.programs
+        ):
+            setup = Setup(
+                case, receivers, arguments.link, arguments.megabytes, arguments.files, arguments.folder
+            )
+            _print_row(_row(name, setup))
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the programs are killed too
+    try:
+        main()
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,67 @@
+from uuid import uuid4
+
+import pytest
+
+from covey.files.roster import Machine, Roster
+from covey.files.wire import Verdict
+
+
+def add(roster, name="pi", address="10.0.0.1", inbox_id="1"):
+    machine = Machine(name, address)
+    machine.inbox_id = inbox_id
+    roster.add(uuid4(), machine)
+    roster.merge_restarts()
+    return machine
+
+
+@pytest.mark.parametrize("inbox_id", ["1", "2"])
+def test_two_machines_of_one_name_count_as_two_even_if_they_are_clones_and_one_dies(inbox_id):
+    roster = Roster((), 1, 30)
+    first = add(roster)
+    add(roster, address="10.0.0.2", inbox_id=inbox_id).finish(Verdict("updated"), 1)
+    first.heard_at = 1
+    first.is_gone = True
+    roster.merge_restarts()
+    assert not roster.is_finished
+    roster.advance(31)
+    assert [result.outcome for result in roster.results()] == ["failed", "updated"]
+
+
+@pytest.mark.parametrize("change", [{}, {"name": "pi-99"}, {"address": "10.0.0.2"}, {"inbox_id": "2"}])
+@pytest.mark.parametrize("had_finished", [False, True])
+def test_a_restarted_machine_counts_as_one(change, had_finished):
+    roster = Roster((), 2, 30)
+    first = add(roster)
+    if had_finished:
+        first.finish(Verdict("updated"), 1)
+    first.is_gone = True
+    roster.advance(1)
+    add(roster, **change).finish(Verdict("unchanged"), 2)
+    assert [result.outcome for result in roster.results()] == [
+        "updated" if had_finished else "unchanged",
+        "failed",
+    ]
+
+
+def test_expected_machines_are_awaited_and_then_reported():
+    roster = Roster({"a", "b"}, 3, 5)
+    assert not roster.is_new(uuid4(), ["c"])
+    add(roster, "a").finish(Verdict("updated"), 1)
+    roster.advance(4)
+    assert not roster.is_finished
+    roster.advance(1)
+    assert roster.is_finished
+    assert [(one.machine, one.outcome) for one in roster.results()] == [
+        ("a", "updated"),
+        ("b", "failed"),
+        ("", "failed"),
+    ]
+
+
+def test_a_receiver_that_only_others_have_seen_fails_unless_it_restarts():
+    roster = Roster((), 1, 5)
+    roster.add_unheard(uuid4(), Machine("a", ""))
+    roster.add_unheard(uuid4(), Machine("b", ""))
+    add(roster, "a").finish(Verdict("updated"), 1)
+    roster.advance(6)
+    assert [(one.machine, one.outcome) for one in roster.results()] == [("a", "updated"), ("b", "failed")]

@@ -1,0 +1,99 @@
+"""Trees of files as dicts: bytes for a file, a `Link` for a link, and None for a folder."""
+
+from __future__ import annotations
+
+import os
+import random
+from pathlib import Path
+from typing import NamedTuple
+
+from covey.files.block_sets import numbers_in
+from covey.files.source import Source
+from covey.files.store import Store
+from covey.files.wire import Offer, Verdict
+
+MIB = 1 << 20
+
+
+class Link(NamedTuple):
+    target: str
+
+
+def noise(size: int, seed: int = 0) -> bytes:
+    return random.Random(seed).randbytes(size)
+
+
+def write_tree(root: Path, tree: dict[str, bytes | Link | None]) -> Path:
+    root.mkdir(parents=True, exist_ok=True)
+    for name, content in tree.items():
+        path = root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if content is None:
+            path.mkdir(exist_ok=True)
+        elif isinstance(content, Link):
+            path.symlink_to(content.target)
+        else:
+            path.write_bytes(content)
+    return root
+
+
+def read_tree(root: Path) -> dict[str, bytes | Link | None]:
+    """Reverse `write_tree`. Only empty folders are listed."""
+    tree: dict[str, bytes | Link | None] = {}
+    for folder, folders, files in os.walk(root):
+        for path in (Path(folder, name) for name in folders + files):
+            name = path.relative_to(root).as_posix()
+            if path.is_symlink():
+                tree[name] = Link(os.readlink(path))
+            elif path.is_file():
+                tree[name] = path.read_bytes()
+            elif path.is_dir() and not any(path.iterdir()):
+                tree[name] = None
+    return tree
+
+
+class _Inline:
+    """Takes the place of a `Worker` for code that runs in the test's own thread."""
+
+    def tick(self) -> None:
+        pass
+
+    note_progress = tick
+
+
+class Transfer:
+    """The steps of a transfer on the disk, without a network. Its `with` block has the lock."""
+
+    def __init__(self, path: Path, inbox: Path, *, follow_links: bool = False, **options: bool) -> None:
+        self.source = Source(path, follow_links=follow_links)
+        self.source.scan(lambda: None)
+        inbox.mkdir(exist_ok=True)
+        offer = Offer("0" * 32, b"data", 0, **options)
+        self.store = Store(os.fsencode(inbox), offer, self.source.manifest, _Inline())
+        self.lacking: list[int] = []
+
+    def __enter__(self) -> Transfer:
+        assert self.store.state.try_lock()
+        try:
+            self.lacking = list(numbers_in(self.source.manifest.all_blocks & ~self.store.prepare()))
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.store.state.unlock()
+
+    def fetch(self, limit: int | None = None) -> None:
+        for number in self.lacking[:limit]:
+            self.store.staging.write([number], self.source.read([number]))
+
+    def finish(self) -> Verdict:
+        self.fetch()
+        return self.store.commit()
+
+
+def deliver(path: Path, inbox: Path, **options: bool) -> Verdict:
+    """Store a file or folder as `data` in an inbox."""
+    with Transfer(path, inbox, **options) as transfer:
+        return transfer.finish()
