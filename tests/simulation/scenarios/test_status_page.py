@@ -76,11 +76,30 @@ async def test_a_subscriber_that_blocks_is_never_silent(world, seconds):
     await act(await world.host("pump", lan).start_node("pump"), "publish", "pump/pressure")
     await asyncio.sleep(5)
     await act(await world.host("logger", lan).start_node("logger"), "subscribe", "pump/", seconds)
-    await asyncio.sleep(3 * seconds + 2)
+    for _ in range(3 * seconds + 2):
+        await asyncio.sleep(1)
+        assert all(row["state"] == "well" for row in rows().values())
     for _ in range(60):
         await asyncio.sleep(1)
         row = rows()["logger"]
         assert (row["state"], row["blocks"], row["subscriptions"]) == ("well", True, ("pump/",))
+
+
+@simulated
+async def test_a_subscriber_with_a_loose_cable_does_not_count_as_blocking(world):
+    lan = world.link()
+    rows = await open_page(world, lan)
+    await act(await world.host("pump", lan).start_node("pump"), "publish", "pump/pressure")
+    host = world.host("robot", lan)
+    await act(await host.start_node("robot", expired=30), "subscribe", "pump/")
+    await asyncio.sleep(8)
+    for _ in range(3):
+        host.unplug()
+        await asyncio.sleep(5)
+        assert rows()["robot"]["state"] == "silent"
+        host.plug()
+        await asyncio.sleep(5)
+        assert (rows()["robot"]["state"], rows()["robot"]["blocks"]) == ("well", False)
 
 
 @simulated
