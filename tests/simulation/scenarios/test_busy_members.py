@@ -253,6 +253,20 @@ async def test_commands_do_not_take_it_for_absent(
 
 
 @simulated
+async def test_a_busy_viewer_that_is_connected_is_not_waited_for_until_it_counts_as_dead(world):
+    mesh = await Mesh(world).start(has_third=False)
+    await mesh.worker.enter(mesh.worker.call(mesh.worker.node.subscribe, "pose", latest=True))
+
+    async def show(node):
+        await node.wait_subscribed("pose")
+        mesh.pause("blocked", 50)
+        await node.publish("pose", 1, wait=True)
+
+    seconds, _ = await mesh.job(show)
+    assert seconds < 15
+
+
+@simulated
 async def test_retain_waits_for_a_busy_keeper(world, tmp_path):
     mesh = await Mesh(world).start(has_third=False)
     await mesh.worker.enter(mesh.worker.call(mesh.worker.node.keeper, "house/", tmp_path / "keeper"))
