@@ -20,7 +20,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.errors import OptionError, ProtocolError
-from covey.util.bounded import NodeTable
+from covey.util.bounded import MAX_NODES, BoundedTable, NodeTable
 from covey.util.values import Value
 
 from ..host import TopicHost
@@ -50,6 +50,8 @@ class _Prospect(Value):
     """A subscriber without a connection: its lasting patterns, and the topics that it may receive; None for all."""
 
     patterns: list[TopicPattern]
+    stored: list[TopicPattern]
+    """The patterns of its keepers."""
     permitted: Patterns | None
 
     def may_receive(self, topic: bytes) -> bool:
@@ -62,6 +64,9 @@ class Prospects:
     Args:
         session_of: returns the session of a node, creating it if necessary.
         release: removes a session if it has neither a connection, nor subscriptions, nor a solicitation.
+
+    Attributes:
+        keepers: the patterns of the keepers in each node's last interest. Some of these nodes may have exited.
     """
 
     def __init__(
@@ -80,6 +85,7 @@ class Prospects:
         self._host = host
         self._session_of = session_of
         self._release = release
+        self.keepers: BoundedTable[UUID, list[TopicPattern]] = BoundedTable(MAX_NODES)
         self._prospects: dict[UUID, _Prospect] = {}
         self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
         self._versions: NodeTable[UUID, int] = NodeTable(
@@ -155,7 +161,8 @@ class Prospects:
 
     def _prospect_for(self, uuid: UUID, interest: Interest) -> _Prospect:
         lasting = [_pattern(text, use) for text, use in interest.patterns if not use & Use.SNAPSHOT]
-        return _Prospect(lasting, self._permitted_to(uuid))
+        stored = [_pattern(text, use) for text, use in interest.patterns if use & Use.KEEPER]
+        return _Prospect(lasting, stored, self._permitted_to(uuid))
 
     def _permitted_to(self, uuid: UUID) -> Patterns | None:
         return self._content.access.topics_permitted_to_key(self._host.public_key_of(uuid))
@@ -176,9 +183,8 @@ class Prospects:
         if _matches_any(prospect.patterns, names, prospect):
             return True
         # A keeper may have stored what was forgotten while it was away.
-        stored = [_pattern(text, use) for text, use in interest.patterns if use & Use.KEEPER]
-        return bool(stored) and _matches_any(
-            stored, [one.topic for one in content.tombstones.entries()], prospect
+        return bool(prospect.stored) and _matches_any(
+            prospect.stored, [one.topic for one in content.tombstones.entries()], prospect
         )
 
     def _matching(self, patterns: Iterable[TopicPattern], prospect: _Prospect) -> Iterable[CountedTopic]:
@@ -196,6 +202,9 @@ class Prospects:
         """Replace a node's patterns, so that it is solicited when something comes to match them."""
         self._remove_patterns(uuid)
         self._prospects[uuid] = prospect
+        self.keepers.pop(uuid, None)
+        if prospect.stored:
+            self.keepers[uuid] = prospect.stored
         for index, pattern in enumerate(prospect.patterns):
             self._index.add((uuid, index), pattern)
         if len(self._prospects) > self._prune_at:
