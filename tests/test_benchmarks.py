@@ -172,10 +172,11 @@ def test_the_default_workloads_have_each_outage_with_and_without_waiting():
 @pytest.mark.lan
 @pytest.mark.interop
 def test_the_file_benchmark_runs_every_program():
-    options = ["--receivers", "2", "--links", "200", "--losses", "1", "--megabytes", "2"]
-    rows = table_of("share", *options)[2:]
-    assert [row[3] for row in rows] == ["covey", "uftp", "covey-tcp"]
-    assert all(float(row[7]) > 1 for row in rows)
+    options = ["--receivers", "2", "--link", "200", "--megabytes", "2", "--files", "20"]
+    rows = table_of("send", *options, "--cases", "loss", "changed")[2:]
+    assert [row[2] for row in rows] == ["covey", "uftp", "rsync"] * 2
+    assert all(float(row[5]) > 1 for row in rows[:3])
+    assert float(rows[3][5]) < 0.5
 
 
 @pytest.mark.slow

@@ -19,7 +19,8 @@ from tests.test_documentation import unknown_words
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGE = (DOCS / "deployment.md").read_text(encoding="utf-8")
-FILES = dict(re.findall(r"```(?:ini|python)\n# (\S+)\n(.*?)```", PAGE, re.S))
+INBOX_PAGE = (DOCS / "files.md").read_text(encoding="utf-8")
+FILES = dict(re.findall(r"```(?:ini|python)\n# (\S+)\n(.*?)```", PAGE + INBOX_PAGE, re.S))
 UNITS = [path for path in FILES if path.endswith(".service")]
 
 
@@ -36,7 +37,7 @@ def test_systemd_accepts_the_unit(tmp_path, path):
     unit.write_text(re.sub(r"=(/opt|%h)/covey/bin/\w+", f"={sys.executable}", FILES[path]))
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
     assert (done.returncode, unit.name in done.stdout + done.stderr) == (0, False), done.stderr
-    assert path.startswith("~") or setting(FILES[path], "DynamicUser") == "yes"
+    assert path.startswith("~") or re.search("^(DynamicUser=yes|User=covey-files)$", FILES[path], re.M)
 
 
 def test_the_commands_with_a_path_exist():

@@ -173,6 +173,15 @@ async def test_commands_that_keep_running(shell, node):
         await stop(program)
 
 
+async def test_commands_for_files(shell, tmp_path):
+    (tmp_path / "weights").write_bytes(b"1")
+    receiving = await shell.start(f"receive inbox --json {MESH}")
+    await shell.check("send", f"weights --dry-run --wait 60 {MESH}")
+    await shell.run(f"send weights --wait 60 {MESH}")
+    check_fields("receive", await receiving.read_json())
+    await stop(receiving)
+
+
 async def test_the_events_of_the_agent(shell):
     agent = await shell.start(f"agent --json --group robots {MESH}")
     check_fields("agent", await agent.read_json())
