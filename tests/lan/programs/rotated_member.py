@@ -17,7 +17,7 @@ async def main():
         now = int(time.time())
         secret = node._config.trust.secret
         secret.succeed(Successor(b"\1" * 32, now, now), now)
-        node._config.trust._advance_rotation(now, node._runtime)
+        node._config.trust._advance_rotation(now, node._runtime.enforcer)
         async with node.serve("echo", lambda call: call.value):
             await asyncio.sleep(3)
             print(json.dumps({"event": "rotated"}), flush=True)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import socket
 import sys
 import time
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -25,6 +27,7 @@ from covey.tools.pairing.channel import PairingChannel
 from covey.tools.pairing.code import Code
 from covey.tools.pairing.exchange import AlreadyMember, SecretOffer, receive_membership
 from covey.tools.pairing.invitation import Invitation, Unconfirmed
+from covey.tools.pairing.search import Search
 from covey.tools.passphrases import Passphrases
 
 CODE = Code("69", "bacon-zenith")
@@ -58,15 +61,9 @@ def pair(monkeypatch, loopback):
                 return await joiner(line)
 
         monkeypatch.setattr(Invitation, "_announce", announce)
-        inviting = invite._invite(
-            offer,
-            approval,
-            (loopback,),
-            0,
-            [],
-            lambda codes: [("code:", code) for code in codes],
-            as_json=False,
-        )
+        monkeypatch.setattr(Search, "__aenter__", AsyncMock())
+        invitation = functools.partial(Invitation, (loopback,))
+        inviting = invite._invite(invitation, lambda _: None, lambda: offer, approval, as_json=False)
         return await asyncio.gather(inviting, join(), return_exceptions=True)
 
     return pair
