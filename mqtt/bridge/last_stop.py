@@ -14,7 +14,6 @@ from covey.util.logs import get_logger
 from covey.util.values import Value
 
 from ..positions import Position
-from .backlog import MAX_WAIT
 
 _log = get_logger(__name__)
 _FOLDER = "bridge-stops"
@@ -34,8 +33,8 @@ def write_stop(name: str, positions: list[Position]) -> None:
         _log.warning("a restarted bridge will miss what the mesh publishes meanwhile: %s", error)
 
 
-def take_stop(name: str) -> list[Position]:
-    """Return the positions of a recent stop, if there was one.
+def take_stop(name: str, stopped_after: float) -> list[Position]:
+    """Return the positions of the last stop, unless that was before the Unix time `stopped_after`.
 
     The file is deleted, because a run that follows a crash would otherwise forward the same messages again.
     """
@@ -46,6 +45,4 @@ def take_stop(name: str) -> list[Position]:
         content = msgspec.json.decode(data, type=_Content)
     except (OSError, KeyFileError, ValueError):
         return []
-    # After a long time, a bridge on another machine may have forwarded the recent messages.
-    is_recent = time.time() - content.stopped_at <= MAX_WAIT
-    return content.positions if is_recent else []
+    return content.positions if content.stopped_at >= stopped_after else []
