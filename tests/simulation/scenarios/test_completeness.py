@@ -89,9 +89,9 @@ async def test_a_member_that_never_answers_is_named_and_given_up(world):
     members[0].stop()
     new = await world.host("new", lan).start_node()
     assert 2.5 < await settle(world, new) < 3.2
-    assert await ask(new, lambda found: (found.is_complete, found.missing())) == (
+    assert await ask(new, lambda found: (found.is_complete, found.unheard().reasons)) == (
         True,
-        ["1 member has not answered"],
+        ["'m0' is busy or suspended, and has not answered"],
     )
 
 
@@ -105,7 +105,9 @@ async def test_a_query_warns_once_of_a_member_that_has_not_answered(world, caplo
     new = await world.host("new", lan).start_node()
     for _ in range(2):
         assert await new.run(getattr(new.node, query)("web")) == []
-    assert caplog.text.count("some nodes may be missing") == is_stopped
+    assert caplog.text.count("some nodes may be missing") == (
+        is_stopped and query == "get"
+    )  # It offers no port.
 
 
 @simulated
