@@ -11,7 +11,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from covey.errors import CallFailed, CallRefused, NoRoute, PermissionDenied, ServiceError, TransferError
+from covey.errors import (
+    CallFailed,
+    CallRefused,
+    InvalidValue,
+    NoRoute,
+    PermissionDenied,
+    ServiceError,
+    TransferError,
+)
+from covey.mesh.peer import Liveness
 from covey.util.timers import wait_event
 from covey.util.unexpected import run_until_one_ends
 
@@ -69,6 +78,7 @@ class Download:
         self._received = 0
         self._position = 0
         self._lock_stalled = 0.0
+        self._silent_checks = 0
         self._news: dict[str, Any] = {"hello": hello}
         """The fields of the next report that are sent only once."""
         self._is_report_due = asyncio.Event()
@@ -83,7 +93,7 @@ class Download:
         """Store the offer, and set `verdict`. Raises SenderLost if the sender should call again."""
         try:
             verdict = await self._store_offer()
-        except (TransferError, PermissionDenied, ServiceError, CallRefused) as error:
+        except (TransferError, InvalidValue, PermissionDenied, ServiceError, CallRefused) as error:
             verdict = Verdict("failed", error.reason if isinstance(error, ServiceError) else str(error))
         except (NoRoute, CallFailed) as error:
             raise SenderLost(str(error)) from error
@@ -155,7 +165,9 @@ class Download:
             await self._ended
 
         try:
-            await run_until_one_ends(self._follow_orders(store), self._write_wave(store), wait_for_end())
+            await run_until_one_ends(
+                self._follow_orders(store), self._watch_sender(), self._write_wave(store), wait_for_end()
+            )
         finally:
             tasks = [*self._jobs.values(), *filter(None, [self._listening])]
             for task in tasks:
@@ -163,10 +175,9 @@ class Download:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _follow_orders(self, store: Store) -> None:
-        async with open_stream(
-            self._node, self._channels.orders, self._sender, timeout=_SENDER_TIMEOUT
-        ) as orders:
+        async with open_stream(self._node, self._channels.orders, self._sender) as orders:
             async for encoded in orders:
+                self._silent_checks = 0
                 order = wire.decode(encoded, Order)
                 if order.cancel in self._jobs:
                     self._jobs[order.cancel].cancel()
@@ -179,6 +190,18 @@ class Download:
                         store.state.touch
                     ).cancel()  # Waiting for the disk would delay the orders.
         raise SenderLost("its orders have ended")
+
+    async def _watch_sender(self) -> None:
+        """Raise SenderLost if the sender is stopped. Silence alone may mean that its orders wait on a slow link."""
+        while True:
+            await asyncio.sleep(wire.PING_INTERVAL)
+            self._silent_checks += 1
+            if self._silent_checks * wire.PING_INTERVAL < _SENDER_TIMEOUT:
+                continue
+            if not any(
+                peer == self._sender and peer.liveness == Liveness.ALIVE for peer in self._node.peers()
+            ):
+                raise SenderLost("it has stopped answering")
 
     def _start_job(self, store: Store, job: Job) -> None:
         if len(self._jobs) >= _MAX_JOBS or job.number in self._jobs:
@@ -205,7 +228,7 @@ class Download:
             async with open_stream(self._node, service, job.source, request) as answers:
                 async for data in answers:
                     await self._write(store, next(batches, []), data)
-        except (NoRoute, CallFailed, DamagedBlock):
+        except (NoRoute, CallFailed, InvalidValue, DamagedBlock):
             if is_from_sender:
                 raise
 

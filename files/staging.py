@@ -77,27 +77,22 @@ class Staging:
             if entry is not None and entry.kind == found.kind == Kind.FOLDER:
                 unlock_folder(place, found)
                 resumed[path] = found
-            elif (
-                entry is not None and not _can_link(entry, old.get(path)) and self._can_continue(entry, found)
-            ):
+            elif entry is not None and self._can_continue(entry, found, old.get(path)):
                 os.chmod(place, 0o600)
                 resumed[path] = found
             else:
                 remove_tree(place, self._tick)
         return resumed
 
-    def _can_continue(self, entry: Entry, found: Found) -> bool:
-        # A file with a second name is part of the old version.
-        is_alike = (
-            entry.kind == found.kind == Kind.FILE and found.size == entry.size and found.link_count == 1
-        )
-        if not is_alike:
+    def _can_continue(self, entry: Entry, found: Found, old: Found | None) -> bool:
+        is_part_of_old = found.link_count > 1 or (old is not None and old.inode == found.inode)
+        is_alike = entry.kind == found.kind == Kind.FILE and found.size <= entry.size
+        if is_part_of_old or not is_alike or _can_link(entry, old):
             return False
         found.content = hash_file(self._place(entry.path), found.size, self._tick)
-        holes = (
-            block for block in blocks_of(entry.path, entry.size, entry.content) if block.hash == ZERO_HASH
-        )
-        return all(hash_at(found.content, block.offset) == ZERO_HASH for block in holes)
+        blocks = blocks_of(entry.path, entry.size, entry.content)
+        holes = (block.offset for block in blocks if block.hash == ZERO_HASH)
+        return all(hash_at(found.content, offset) in (ZERO_HASH, b"") for offset in holes)
 
     def _create(self, entry: Entry, old: Found | None) -> None:
         place = self._place(entry.path)
@@ -107,11 +102,8 @@ class Staging:
             elif _can_link(entry, old) and self.link_from_old(entry.path):
                 self.linked.add(entry.path)
             elif entry.kind == Kind.FILE:
-                descriptor = os.open(place, _WRITE | os.O_CREAT | os.O_EXCL, 0o600)
-                try:
-                    os.ftruncate(descriptor, entry.size)
-                finally:
-                    os.close(descriptor)
+                # The file starts empty, because some systems would fill all of it with zeros first.
+                os.close(os.open(place, _WRITE | os.O_CREAT | os.O_EXCL, 0o600))
         except FileExistsError:
             raise collision(below(self._state.name, entry.path)) from None
 
@@ -212,6 +204,8 @@ class Staging:
                 self._create_link(entry)
             elif entry.kind == Kind.FILE and entry.path not in self.linked:
                 written.append(self._place(entry.path))
+                if entry.content.endswith(ZERO_HASH):
+                    os.truncate(written[-1], entry.size)
                 _set_mode(written[-1], file_mode(entry))
                 set_time(written[-1], entry)
         flush(written, self._tick)
@@ -293,6 +287,7 @@ def _copy_access(source: bytes, target: bytes) -> bool:
         os.chown(target, wanted.st_uid, -1)
     with suppress(OSError):
         shutil.copystat(source, target, follow_symlinks=False)
+        os.utime(target)  # Programs such as Python notice new files by the time of their folder.
     return os.lstat(target).st_gid == wanted.st_gid
 
 

@@ -22,7 +22,8 @@ from .trees import NO_FOLLOW, Found
 STATE_FOLDER: Final = b".covey"
 _ID_FILE: Final = b".id"
 _RECORD_HEADER: Final = b"covey files record 1\n"
-_FINGERPRINT_SIZE: Final = 16
+PATH_MARK_SIZE: Final = 8
+_FINGERPRINT_SIZE: Final = 24
 _TOUCH_INTERVAL: Final = 0.5
 
 
@@ -48,8 +49,13 @@ def stored_names(folder: bytes) -> list[bytes]:
 
 def fingerprint(path: bytes, entry: Entry | Found) -> bytes:
     """Return what the record lists for a file or a link with this content."""
-    described = b"%d %d %s\0%s" % (entry.kind, entry.size, path, entry.content)
-    return hashlib.sha256(described).digest()[:_FINGERPRINT_SIZE]
+    described = b"%d %d %s" % (entry.kind, entry.size, entry.content)
+    return (path_mark(path) + hashlib.sha256(described).digest())[:_FINGERPRINT_SIZE]
+
+
+def path_mark(path: bytes) -> bytes:
+    """Return how each fingerprint of a path begins."""
+    return hashlib.sha256(path).digest()[:PATH_MARK_SIZE]
 
 
 class State:

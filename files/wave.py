@@ -159,6 +159,7 @@ class Wave:
             lacks.append(manifest.all_blocks & ~member.have)
         self._scheduler.is_sender_free = False
         _, unsent = in_one_and_in_several(lacks)
+        last_wait_ends = 0.0
         while True:
             middle = self._drop_stragglers(first)
             if len(self._invited) < _MIN_MEMBERS:
@@ -167,7 +168,9 @@ class Wave:
             ahead = len(sent_at) - 1 - middle
             if ahead and now - sent_at[middle + 1] > _STALL_TIME:
                 return
-            if not unsent and all(one.report.position == len(sent_at) - 1 for one in self._invited):
+            if unsent or ahead:
+                last_wait_ends = now + _MAX_LAG
+            elif now > last_wait_ends or all(one.report.position >= middle for one in self._invited):
                 return
             recent = sum(
                 now - then < _WINDOW_TIME for then in sent_at[max(first, middle - _MAX_WINDOW) : middle]

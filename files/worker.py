@@ -46,6 +46,7 @@ class Worker:
 
         if self._is_closed:
             future.set_exception(Stopped())
+            future.exception()  # It is no error to ignore this one.
         else:
             self._queue.put(partial(complete, future, call))
         return future

@@ -276,6 +276,13 @@ def test_a_kept_file_of_an_earlier_transfer_still_counts_as_written_by_covey(inb
     assert deliver(write_tree(new, {"dropped/file": b"back"}), inbox).outcome == "updated"
 
 
+def test_a_file_that_was_set_back_to_an_earlier_version_is_a_conflict(inbox, new):
+    deliver(new, inbox)
+    write_tree(inbox / "data", {"sub/changed": OLD["sub/changed"]})
+    with pytest.raises(TransferError, match="--force"):
+        deliver(new, inbox)
+
+
 def test_delete_is_refused_with_an_empty_source(tmp_path, inbox):
     with pytest.raises(TransferError, match="empty"):
         deliver(write_tree(tmp_path / "unmounted", {"disk": None}), inbox, delete=True, force=True)

@@ -7,7 +7,6 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -92,18 +91,18 @@ def command(options: MeshOptions, path: str, stored_name: str | None, *, as_json
     sending = Sending(node, path, name=stored_name, **given)
 
     async def send() -> int:
-        with suppress(TimeoutError):
+        results: list[SendResult] = []
+        try:
             async with timeout(None) as leaving, node:
                 results = await run_until_one_ends(sending.run(), _show_progress(sending))
-                write_progress("")
                 _print_results(results, as_json=as_json, is_dry_run=given["dry_run"])
                 if not any(result.address for result in results):
-                    write_notice(
-                        failure_text(
-                            node, _nobody_text(given["inbox"], is_selected=bool(given["to"] or given["tags"]))
-                        )
-                    )
+                    is_selected = bool(given["to"] or given["tags"])
+                    write_notice(failure_text(node, _nobody_text(given["inbox"], is_selected=is_selected)))
                 leaving.reschedule(asyncio.get_running_loop().time() + _LEAVING_TIME)
+        except TimeoutError:
+            if not results:
+                raise
         return int(any(result.outcome == "failed" for result in results))
 
     return run_interruptible(send)
@@ -152,14 +151,7 @@ def _print_results(results: Sequence[SendResult], *, as_json: bool, is_dry_run: 
             write_json(msgspec.to_builtins(result))
         return
     namesakes = Counter(result.machine for result in results)
-    labels = [
-        printable(
-            f"{one.machine} ({one.address})"
-            if namesakes[one.machine] > 1 and one.address
-            else one.machine or "?"
-        )
-        for one in results
-    ]
+    labels = [_label(result, is_ambiguous=namesakes[result.machine] > 1) for result in results]
     width = max(map(len, labels))
     for label, result in zip(labels, results, strict=True):
         write_line(
@@ -169,6 +161,12 @@ def _print_results(results: Sequence[SendResult], *, as_json: bool, is_dry_run: 
             write_line(
                 "\n".join(f"  {change.action:8} {printable(change.path)}" for change in result.changes)
             )
+
+
+def _label(result: SendResult, *, is_ambiguous: bool) -> str:
+    if is_ambiguous and result.address:
+        return printable(f"{result.machine} ({result.address})")
+    return printable(result.machine or "?")
 
 
 def _details(result: SendResult, *, is_dry_run: bool) -> str:
