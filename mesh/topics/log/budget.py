@@ -1,4 +1,8 @@
-"""Measures a busy link, and divides it between viewers and consumers. `overlap.py` explains both, and applies this."""
+"""Measures a busy link, and divides its capacity between overlapping subscriptions.
+
+A *viewer* is a cursor with `latest` or `max_age`, which may skip messages. A *consumer* is a plain cursor of the same
+connection that needs all of the same messages. `overlap.py` applies the decisions that are made here.
+"""
 
 from __future__ import annotations
 
@@ -11,27 +15,29 @@ from .cursor import Cursor, CursorOwner
 REVIEW_INTERVAL: Final = 50_000_000
 """Nanoseconds between updates of the rates."""
 _PATIENCE: Final = 10**9
-"""Turns stay equal until batches have waited this many nanoseconds without a break, because a link that is idle now and
-then carries all copies."""
+"""Nanoseconds for which batches must wait without a break before any viewer is limited. A link that is idle now and
+then can carry a copy for each cursor."""
 _MEMORY: Final = 4.0
 """The time constant of the rates, in seconds."""
 _LOAD_MEMORY: Final = 30.0
-"""The same for what consumers need. With less, a large message would look like an overload, and the time until the next
-like spare capacity."""
+"""The time constant, in seconds, of the rates that consumers need. With less, one large message would look like an
+overload, and the pause after it like spare capacity."""
 _LIGHT_SHARE: Final = 1 / 16
-"""A viewer that wants at most this fraction of the capacity is *light*. It may be urgent, so it does not yield."""
+"""A viewer that wants at most this fraction of the capacity is *light*. Its messages may be urgent, so it is not
+limited."""
 _MAX_LIGHT_OF_SPARE: Final = 3 / 4
-"""If the light viewers together want more than this fraction of the spare capacity, only the lightest are exempt, up to
-a total of `_LIGHT_SHARE`."""
+"""If the light viewers together want more than this fraction of the spare capacity, only the lightest stay unlimited,
+up to a total of `_LIGHT_SHARE`."""
 _MIN_SHARE: Final = 1 / 32
-"""The other viewers together keep this fraction of the capacity, so that they never stop."""
+"""The limited viewers together get at least this fraction of the capacity, so that they never stop."""
 _MAX_COST: Final = 30 * 10**9
-"""A consumer that waits for a wider cursor also waits for its other topics. That may prolong its catching up by at most
-this many nanoseconds."""
+"""A consumer may wait for a cursor with a wider pattern, so that the two share frames. The link then carries that
+cursor's other topics first, which may delay the consumer's catching up by at most this many nanoseconds."""
 _THROTTLING_BYTES: Final = 8 << 20
 """A consumer with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
 _MIN_SHARE_IF_THROTTLED: Final = 1 / 4
-"""This then replaces `_MIN_SHARE`, because an upload would take whatever the viewers yield."""
+"""Replaces `_MIN_SHARE` while a consumer has `_THROTTLING_BYTES` of backlog. A publisher with `wait=True` would
+otherwise take all the capacity that the viewers give up."""
 
 
 class _Rate:
@@ -39,7 +45,7 @@ class _Rate:
 
     Attributes:
         mean: the recent bytes per second.
-        ripple: how far that swings around the true rate, because the bytes come in bursts.
+        ripple: how far `mean` swings around the true rate, because the bytes come in bursts.
     """
 
     def __init__(self, total: int = 0) -> None:
@@ -50,7 +56,7 @@ class _Rate:
         """The seconds that the average covers."""
 
     def update(self, total: int, seconds: float, memory: float = _MEMORY) -> None:
-        """Add the counter's value, some seconds after the previous one. `memory` is the time constant."""
+        """Add a reading of the counter, taken `seconds` after the previous one. `memory` is the time constant."""
         self._span = max(seconds, min(self._span + seconds, memory))
         decay = 1 - seconds / self._span
         increase = (total - self._total) / self._span
@@ -60,16 +66,17 @@ class _Rate:
 
     @property
     def low(self) -> float:
-        """The lowest true rate that explains the mean."""
+        """The lowest true rate that is consistent with `mean`, in bytes per second."""
         return self.mean - self.ripple
 
 
 class Budget:
-    """The rates of one connection since batches began to wait. Only then does its traffic show its capacity.
+    """The rates of one connection, measured since batches began to wait. Only a full link shows its capacity.
 
     Attributes:
-        waiting: the consumers that wait for the cursors just behind them.
-        horizon: the oldest position for which they wait. A cursor that still loses ground soon falls behind it.
+        waiting: the consumers that pause for cursors which are slightly behind them, so as to share frames.
+        horizon: the oldest position of a cursor for which those consumers pause. A cursor that keeps losing ground soon
+            falls behind the horizon, and then no longer delays them.
     """
 
     def __init__(self, owner: CursorOwner, now: int) -> None:
@@ -81,16 +88,16 @@ class Budget:
         self._demands: dict[Cursor, _Rate] = {}
         """The rate at which each overlapping cursor is given batches."""
         self._one_copy = _Rate(owner.appended_bytes)
-        """The demand of all cursors, if each batch is sent once."""
+        """The rate that all cursors together need if each batch is sent only once."""
         self._sent_bytes = 0
         self._capacity = _Rate()
         self._overlapping_bytes = 0
         self._available = _Rate()
-        """The part of the capacity that the other cursors leave to the overlapping ones."""
+        """The part of the capacity that the overlapping cursors get, after the connection's other traffic."""
         self._shares: dict[Cursor, float] = {}
-        """The bytes per second that each viewer may send on its own while a consumer has batches, if it is limited."""
+        """For each limited viewer, the bytes per second that it may send on its own while a consumer has batches."""
         self._debts: dict[Cursor, float] = {}
-        """The bytes that each has sent in that way, less its share up to the last review."""
+        """For each viewer, the bytes that it has sent ahead of a consumer, minus its share up to the last review."""
         self._indebted: set[Cursor] = set()
         """The viewers that have used up their share."""
 
@@ -111,8 +118,8 @@ class Budget:
     def must_yield(self, cursor: Cursor) -> bool:
         """Return whether a ready cursor is a viewer that must leave its turn to the consumers.
 
-        A viewer of rare, large messages looks light between them, so a debt outlasts a share. It then delays only a
-        batch that would make the viewer heavy, because small ones may be urgent.
+        A viewer of rare, large messages looks light between them and loses its entry in `_shares`, but its debt
+        remains. Such a debt delays only a large batch, because small ones may be urgent.
         """
         if cursor not in self._indebted:
             return False
@@ -127,10 +134,11 @@ class Budget:
         self.waiting.discard(cursor)
 
     def review(self, overlapping: Collection[Cursor], followers: Collection[Cursor], now: int) -> None:
-        """Update the rates, and decide who yields and who waits.
+        """Update the rates, and decide which viewers are limited and which consumers pause for other cursors.
 
         Args:
-            followers: the cursors that share the frames of the last consumer, or that it waits for. They need no share.
+            followers: the cursors that share the frames of the consumer that is furthest behind, or for which that
+                consumer pauses. They need no share of their own.
         """
         seconds = (now - self.reviewed_at) / 1e9
         self.reviewed_at = now
@@ -158,7 +166,7 @@ class Budget:
         self._plan_waiting(consumers, now)
 
     def _repay(self, seconds: float) -> None:
-        """Reduce each debt by its viewer's share. The viewers that have none divide the light rate."""
+        """Reduce each viewer's debt by its share of `seconds`. Viewers without a share split `_light_rate` equally."""
         for viewer in self._shares:
             self._debts.setdefault(viewer, 0.0)
         without_share = self._indebted - self._shares.keys()
@@ -173,7 +181,8 @@ class Budget:
         return _LIGHT_SHARE * self._capacity.mean
 
     def _update_rates(self, overlapping: Collection[Cursor], seconds: float) -> None:
-        # An upload takes whatever the viewers yield, so a long average would only hide that it fills the link.
+        # A publisher with `wait=True` takes whatever capacity the viewers give up. Use the short average then, because
+        # the long one would hide that this publisher fills the link.
         may_be_upload = any(cursor.waited_bytes for cursor in overlapping if not cursor.is_viewer)
         load_memory = _MEMORY if may_be_upload else _LOAD_MEMORY
         self._one_copy.update(self._owner.appended_bytes, seconds, load_memory)
@@ -195,7 +204,7 @@ class Budget:
         return min(sum(map(self._mean_demand, cursors)), self._one_copy.mean)
 
     def _count_exempt(self, viewers: Sequence[Cursor], consumed: float) -> int:
-        """Return how many of some viewers, which are sorted by demand, are too light to yield."""
+        """Return how many of `viewers`, which are sorted by rising demand, are light enough to stay unlimited."""
         limit = self._light_rate
         light = [demand for demand in map(self._mean_demand, viewers) if demand <= limit]
         if sum(light) <= _MAX_LIGHT_OF_SPARE * (self._available.mean - consumed):
@@ -203,7 +212,7 @@ class Budget:
         return sum(total <= limit for total in accumulate(light))
 
     def _divide(self, rate: float, viewers: Sequence[Cursor]) -> dict[Cursor, float]:
-        """Divide half of a rate equally, and half by demand, so that a camera does not stop next to many sensors."""
+        """Divide `rate` among viewers, half equally and half by demand, so that many sensors cannot starve a camera."""
         total = sum(map(self._mean_demand, viewers)) or 1.0
         return {
             viewer: rate / 2 * (1 / len(viewers) + self._mean_demand(viewer) / total) for viewer in viewers
@@ -214,13 +223,15 @@ class Budget:
         return min(separately, self._one_copy.low) < capacity
 
     def _plan_waiting(self, consumers: Sequence[Cursor], now: int) -> None:
-        """Decide which consumers wait, and for how old a backlog."""
+        """Set `waiting` and `horizon`: which consumers pause for other cursors, and how far behind those may be."""
         available = self._available.mean
-        # Next to a smaller one, the link has room for a second copy of its topics.
+        # Only a consumer that needs over half of the capacity pauses. For a smaller one, the link has room for a second
+        # copy of its topics.
         large = {one for one in consumers if self._mean_demand(one) > self._capacity.mean / 2}
-        # The smaller ones run ahead, so they may need their own copies.
+        # The smaller consumers do not pause, so each may need its own copy of its topics.
         copies = sum(self._mean_demand(one) for one in consumers if one not in large)
-        # What the other cursors send may be further copies, so the widest demand is a lower bound too.
+        # Subtracting `other_traffic` may remove too much, because that traffic can consist of further copies of the
+        # same batches. The largest demand of a single cursor is therefore a second lower bound.
         other_traffic = self._capacity.mean - available
         widest = max(map(self._mean_demand, self._demands), default=0.0)
         together = max(self._one_copy.mean - other_traffic, widest) + copies

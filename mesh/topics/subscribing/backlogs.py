@@ -1,6 +1,6 @@
-"""Which subscriptions programs have, and how far they are behind in reading them, for traffic reports.
+"""Lists a node's subscriptions for traffic reports, with how far its program is behind in reading each.
 
-Only a subscriber knows that. It says so in its node's counters, which costs nothing while nobody watches.
+Only the subscriber knows its backlogs. It adds them to its node's counters, which costs nothing while nobody watches.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ if TYPE_CHECKING:
     from ..inbox import Inbox
 
 _MIN_AGE = 0.5
-"""Seconds below which a backlog is not reported, as for the delay of the network."""
+"""A backlog of fewer seconds than this is not reported. Network delays have the same threshold."""
 _MAX_BACKLOGS = 16
-"""The backlogs that are reported for one node. A watch compares each with the topics that the node reads."""
+"""The maximum number of backlogs that a node reports. A watch compares each with every topic that the node reads."""
 _MAX_PATTERNS = 100
 _MAX_PATTERN_LENGTH = 200
-"""The patterns that are reported for one node, and the characters of each. They are sent each second."""
+"""A node reports at most `_MAX_PATTERNS` patterns, each cut to `_MAX_PATTERN_LENGTH` characters, because the report is
+sent every second."""
 
 
 def patterns_of(subscriptions: Iterable[Inbox[Any]]) -> list[str]:
@@ -34,7 +35,7 @@ def patterns_of(subscriptions: Iterable[Inbox[Any]]) -> list[str]:
 
 
 def reported_patterns(patterns: Iterable[str]) -> list[str]:
-    """Return patterns in order, within the limits of a report."""
+    """Return the patterns sorted, without duplicates, and cut to the limits of a report."""
     return nsmallest(_MAX_PATTERNS, {pattern[:_MAX_PATTERN_LENGTH] for pattern in patterns})
 
 
@@ -53,7 +54,7 @@ class ReportedBacklogs:
     """The backlogs that a node has reported.
 
     Attributes:
-        longest: the longest of them in seconds; 0 if there is none.
+        longest: the longest backlog in seconds; 0 if there is none.
     """
 
     def __init__(self, backlogs: Sequence[Backlog] = ()) -> None:

@@ -43,7 +43,7 @@ class Backpressure:
 
     def __init__(self, requests: Requests) -> None:
         self.resumed_at = -inf
-        """When a subscription last stopped blocking the connection."""
+        """The monotonic time at which a full subscription last stopped blocking the connection."""
         self._requests = requests
         self._crowded: dict[Inbox[Any], asyncio.TimerHandle] = {}
         """The subscriptions above their high-water mark, each with the timer of its next idle check."""
@@ -52,7 +52,7 @@ class Backpressure:
         """The subscriptions that have paused reading from the connection."""
 
     def apply(self, subscription: Inbox[Any]) -> None:
-        """Check a subscription that has just received messages which must not be dropped."""
+        """Pause the publisher if a subscription that has just received `wait=True` messages is too far behind."""
         if not subscription.is_backlogged:
             return
         if subscription not in self._crowded:
@@ -60,7 +60,7 @@ class Backpressure:
             self._set_paused(subscription, paused=True)
             subscription.drain_callbacks.append(partial(self._release, subscription))
         elif not subscription.has_spare_room:
-            # An idle check may have let the publisher continue.
+            # Pause again, because `_check_idle` may have let the publisher continue.
             self._set_paused(subscription, paused=True)
 
         if subscription.is_full:
@@ -107,7 +107,7 @@ class Backpressure:
             link.resume_reading()
 
     def drain(self) -> None:
-        """Read as much as the subscriptions can hold, because the publisher has left and will not wait."""
+        """Resume reading unless a subscription is full, because the publisher has left and will not wait."""
         self._blocking = {subscription for subscription in self._blocking if subscription.is_full}
         self._resume_reading()
 

@@ -15,7 +15,7 @@ class PublisherClock:
 
     def __init__(self) -> None:
         self.is_known = False
-        """Whether there has been a sample."""
+        """Whether `compare` has accepted a sample."""
         self._round_trip = 0
         self._shift = 0
         self._steps: ClockSteps | None = None
@@ -27,16 +27,20 @@ class PublisherClock:
         return 0 if self._steps is None else self._shift + self._steps.total()
 
     def read(self) -> tuple[int, float]:
-        """Return the publisher's time, and `time.perf_counter` at the same moment. The time is never too late."""
+        """Return the publisher's time, never overestimated, and `time.perf_counter` at the same moment."""
         shift_before = self.shift
-        # A preemption between the two readings makes their difference too small.
+        # If the thread is preempted between reading the two clocks, the time is too early for the counter. Take the
+        # best of three attempts.
         readings = [(precise_time_ns(), time.perf_counter()) for _ in range(3)]
         our_time, counter = max(readings, key=lambda reading: reading[0] - int(1e9 * reading[1]))
         # Our clock may have been set between the readings, in either direction.
         return our_time - max(shift_before, self.shift), counter
 
     def compare(self, sent_at: int, theirs: int) -> None:
-        """Add a sample. Short round trips are preferred as more precise, but that bias decays with each sample.
+        """Add a sample: a request left at `sent_at` by our clock, and was answered at `theirs` by the publisher's.
+
+        A sample with a short round trip is more precise, so one that takes over twice as long as the last accepted one
+        is ignored. Each ignored sample doubles that limit, so that the estimate follows a path that has become slower.
 
         Raises:
             ValueError: the times are impossible.
