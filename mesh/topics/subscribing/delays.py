@@ -1,4 +1,4 @@
-"""Notices messages that arrive late, and steps of the system clock, which would make all of them look so."""
+"""Detects messages that arrive late, and steps of the system clock, which would make all messages look late."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from ..inbox import MAX_DELAY, Inbox
 from .clock import PublisherClock
 
 _INTERVAL = 1.0
-"""Seconds between two reports of a subscription's delay. The publisher shows it only that often, and forgets it after
-three."""
+"""Seconds between two reports of a subscription's delay. The publisher's traffic reports are no more frequent, and it
+forgets a delay after three intervals."""
 _MIN_DELAY = 500_000_000
 """Nanoseconds below which a delay is not reported. Healthy subscriptions thus send nothing, and an error in the
 estimate of the clock does not pass for a delay."""
@@ -34,7 +34,7 @@ class DelayReporter(Protocol):
 
 
 class DelayMonitor:
-    """Reports the delays of one publisher's messages to it, and warns of long ones.
+    """Reports to one publisher how late its messages arrive, and warns of long delays.
 
     Attributes:
         late_before: messages with an earlier timestamp are late; 0 while the publisher's clock is unknown.
@@ -65,7 +65,10 @@ class DelayMonitor:
         self.late_before = self._publisher_time() - _MIN_DELAY if self._clock.is_known else 0
 
     def note(self, subscriptions: Iterable[Inbox[Any]], topic: str, published: int, *, waits: bool) -> None:
-        """Handle a late message. With `waits`, its publisher has chosen completeness over freshness."""
+        """Report the delay of a late message, and warn if it is long.
+
+        With `waits`, there is no warning, because the publisher has chosen completeness over freshness.
+        """
         for subscription in subscriptions:
             if subscription.id in self._reported:
                 continue

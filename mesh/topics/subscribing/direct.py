@@ -1,7 +1,7 @@
 """Tells keepers which writers a subscription reads directly, so that they send it no copies of those values.
 
-A writer releases a value of `retain` once it is stored, so a subscription that is not live at the writer can get it
-only from a keeper. Keepers therefore send copies unless a subscription declines them.
+A writer releases a `Node.retain` value once a keeper has stored it, so a subscription that is not live at the writer
+can get the value only from a keeper. Keepers therefore send copies unless a subscription declines them.
 """
 
 from __future__ import annotations
@@ -22,25 +22,27 @@ if TYPE_CHECKING:
 TellKeeper = Callable[[int, UUID, int], None]
 """Sends one keeper the content of a DIRECT frame: the ID of a subscription, a writer and a timestamp."""
 _MAX_AWAITED = 10_000
-"""Beyond this, the oldest entries are evicted. The next copy restores them."""
+"""The maximum size of `_Keeper.awaited`. The oldest entries are evicted, and the keeper's next copy adds them again."""
 
 
 class _Keeper:
-    """What has been reported to one keeper, and what is still to be reported."""
+    """Which copies this node has declined at one keeper, and which it is going to decline."""
 
     def __init__(self) -> None:
         self.direct: dict[UUID, dict[Inbox[Any], int]] = {}
-        """By writer, the subscriptions that need no copies, each with its losses at the time when it said so."""
+        """For each writer, the subscriptions that have declined copies of its values. Each maps to its count of lost
+        messages at that time, from which `handle_interrupted` sees whether it has lost any since."""
         self.awaited: BoundedTable[tuple[UUID, int], None] = BoundedTable(_MAX_AWAITED)
-        """The writers and the IDs of the subscriptions that have got a copy, but are not live at the writer yet."""
+        """Pairs of a writer and the ID of a subscription that has got a copy, but is not live at that writer yet.
+        `handle_live` declines further copies for them."""
 
 
 class DirectWriters:
-    """Keeps the keepers informed for all subscriptions of a node.
+    """Declines and requests the keepers' copies for all subscriptions of a node.
 
     Args:
-        node: this node.
-        progress_at: returns what it has received from a peer that is present.
+        node: the UUID of this node.
+        progress_at: returns what this node has received from a peer that is present.
     """
 
     def __init__(self, node: UUID, progress_at: Callable[[UUID], Progress | None]) -> None:
@@ -66,7 +68,7 @@ class DirectWriters:
             keeper.awaited[writer, subscription.id] = None
 
     def handle_live(self, writer: UUID, stream: Stream) -> None:
-        """Stop the copies of a writer's values, because a subscription has caught up there."""
+        """Decline the copies of a writer's values, because a subscription has caught up with that writer."""
         for tell, keeper in [*self._keepers.items()]:
             if (writer, stream.subscription.id) in keeper.awaited:
                 self._stop_copies(tell, stream.subscription, writer, stream.reader.position)
@@ -78,14 +80,20 @@ class DirectWriters:
         tell(subscription.id, writer, after)
 
     def handle_interrupted(self, writer: UUID, *, has_seen_end: bool) -> None:
-        """Ask for copies again, and for the writer's present values unless it has delivered everything."""
+        """Ask the keepers for copies again, because the connection to a writer has ended.
+
+        Unless the subscription has all of the writer's messages, also ask for the values that the keepers already have.
+        """
         for tell, keeper in [*self._keepers.items()]:
             for subscription, losses in keeper.direct.pop(writer, {}).items():
                 has_everything = has_seen_end and _losses_of(subscription) == losses
                 tell(subscription.id, writer, DIRECT_ENDED if has_everything else DIRECT_BROKEN)
 
     def remove_subscription(self, subscription: Inbox[Any], tell: TellKeeper | None = None) -> None:
-        """Forget the reports about a subscription to one keeper or to all, because those have forgotten them too."""
+        """Forget that a subscription has declined copies at the keeper `tell`, or at all keepers.
+
+        A keeper forgets that too when the subscription is closed or opened again.
+        """
         for one, keeper in self._keepers.items():
             if tell in (None, one):
                 for subscriptions in keeper.direct.values():

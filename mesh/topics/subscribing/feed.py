@@ -24,10 +24,10 @@ from ..multicast.wire import DATAGRAM, MAX_WINDOW
 
 _log = get_logger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
-"""The datagrams from other addresses that are remembered. A few are enough to report a forger."""
+"""The maximum number of datagrams from other addresses that are remembered. A few are enough to report a forger."""
 _LAST_READS = 5
-"""The reads of the socket that empty a full window. Each takes at least 512 waiting datagrams, so four cover
-`MAX_WINDOW`, and one is spare."""
+"""The number of reads that `disconnect` needs to empty the socket. Each read takes at least 512 waiting datagrams, so
+four cover `MAX_WINDOW`, and one is spare."""
 
 
 def _number_in(datagram: bytes, feed: int) -> int:
@@ -64,11 +64,12 @@ class FeedListener:
         self._is_blocked = is_blocked
         self._source = network.peer_host(pipe)
         self._foreign: deque[tuple[str, int]] = deque(maxlen=_MAX_FOREIGN)
-        """The source and number of each datagram of the feed that came from another address. That may be the
-        publisher's new one, so a datagram counts as forged only when a later one comes from the old address."""
+        """The source and number of each datagram of the feed that came from another address than the publisher's. The
+        publisher may have changed its address, so such a datagram counts as forged only when one with a higher number
+        comes from the old address."""
         self._receiver: FeedReceiver | None = None
         self._subscription = 0
-        """The one that the feed is for."""
+        """The ID of the subscription that the feed is for."""
         self._socket: StripedReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
@@ -117,7 +118,8 @@ class FeedListener:
             self._subscription = join.id
         elif self._receiver.receiver_id != join.receiver_id:
             raise ProtocolError("a feed was offered before the previous one had ended")
-        self._read_socket()  # Closing the socket would discard the datagrams of the former group.
+        # Read the waiting datagrams of the former group first, because closing the socket would discard them.
+        self._read_socket()
         if self._receiver.is_listening:
             self._close_socket()
             self._listen(self._receiver, join.group)
@@ -152,7 +154,7 @@ class FeedListener:
         """Send a report. This is deferred so that pending data on the connection is read first.
 
         A publisher may have left while this process was stalled. Its kernel would answer a report with a reset, and
-        discard its last frames. The `Leave` that waits on the connection prevents that.
+        discard its last frames. Reading the publisher's `Leave` frame first ends the feed, so that no report is sent.
         """
         self._is_report_scheduled = False
         if self._receiver is not None and (report := self._receiver.take_report()) is not None:
@@ -175,7 +177,8 @@ class FeedListener:
     def _set_window(self, receiver: FeedReceiver, sockets: StripedReceiver) -> None:
         if self._needs_room:
             sockets.widen(tuning.WIDE_WINDOW)
-        # The rest is for heartbeats and probes. Linux's default buffer then holds four full records.
+        # Leave 1/32 of the socket's buffer for heartbeats and probes. Linux's default buffer still holds four full
+        # records.
         receiver.window = min(sockets.capacity * 31 // 32, MAX_WINDOW)
 
     def _on_readable(self, _sock: socket.socket) -> None:
@@ -186,7 +189,8 @@ class FeedListener:
         receiver = self._receiver
         if not is_trickling or receiver is None:
             return
-        # Each datagram of the record would wake this process, so they accumulate if the window has room for that.
+        # Each further datagram of the record would wake this process. Pause briefly so that they accumulate, provided
+        # that the window has room for them.
         if receiver.is_in_record and receiver.window >= tuning.MIN_COALESCING_WINDOW:
             self._pause(tuning.COALESCE_DELAY)
 
@@ -217,7 +221,8 @@ class FeedListener:
                 if self._foreign:
                     self._report_forgeries(_number_in(data, receiver.feed))
             elif number := _number_in(data, receiver.feed):
-                # A publisher cannot get further ahead than the window, but a forger can claim any number.
+                # Cap the number at the end of the window, which a publisher cannot pass. A forger could otherwise claim
+                # a number so high that `_report_forgeries` never reaches it.
                 self._foreign.append((address, min(number, receiver.heard + MAX_WINDOW)))
             self.received += len(data)
         if not self._needs_room and receiver.exceeds_window:

@@ -1,4 +1,4 @@
-"""How far a subscription has got at a publisher, and which answers a read has."""
+"""The states of a subscription at one publisher, and the answers that a read has collected."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ class StreamState(enum.Enum):
     """
 
     STARTING = enum.auto()
-    """Its first catch-up has not ended."""
+    """The subscription's first catch-up has not ended."""
     LIVE = enum.auto()
-    """It gets new messages on the current connection."""
+    """The subscription gets new messages on the current connection."""
     INTERRUPTED = enum.auto()
-    """It was live on an earlier connection, and resumes where it left off."""
+    """The subscription was live on an earlier connection, and resumes where it left off."""
     REJOINING = enum.auto()
-    """It was live before the publisher was declared gone."""
+    """The subscription was live before the publisher was declared gone, and the publisher has entered again."""
 
 
 class Respondent(NamedTuple):
@@ -42,15 +42,15 @@ class Respondent(NamedTuple):
 
     peer: Peer
     stored: Sequence[TopicPattern] | None
-    """The patterns of its keepers; None if it has never said whether it has any."""
+    """The patterns of the peer's keepers; None if the peer has never said whether it has any."""
     has_answered: bool
     is_present: bool
     has_failed: bool = False
-    """Whether its keeper could not read its file. That does not count as an answer."""
+    """Whether the peer's keeper could not read its file. Such a failure does not count as an answer."""
 
 
 class KeeperAnswer(NamedTuple):
-    """The end of the stored messages that one node's keepers have sent to a `get`."""
+    """What one node's keepers have told a `get` after their stored messages: their patterns, and whom else to ask."""
 
     stored: Sequence[TopicPattern]
     named: NamedHolders | None
