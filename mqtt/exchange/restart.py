@@ -25,10 +25,13 @@ class Stop(Value):
     Attributes:
         positions: how far the broker's covers had got.
         received: by topic, the timestamp of the kept value that all its subscriptions have received or queued.
+        shared_elsewhere: the group and the filter of each shared subscription that has members at another broker.
+            That broker delivers the messages of the downtime, so looking back would deliver them twice.
     """
 
     positions: list[Position]
     received: dict[str, int]
+    shared_elsewhere: frozenset[tuple[str, str]] = frozenset()
 
 
 class Downtime:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 from msgspec.msgpack import Decoder, encode
@@ -140,6 +140,7 @@ def read_sessions(database: sqlite3.Connection, journal: SessionJournal) -> list
 def restore_sessions(
     stored: Iterable[StoredSession],
     next_write_at: float,
+    shared_elsewhere: Container[tuple[str, str]],
     journal: SessionJournal,
     access: Access,
     exchange: Exchange,
@@ -171,7 +172,8 @@ def restore_sessions(
         # Programs may have changed their kept values while the broker was down, and the client does not ask again.
         exchange.resubscribe(session, row.wants, without_retained=set(row.without_retained))
         for subscription in session.subscriptions.values():
-            subscription.is_restored = subscription.options.qos > 0
+            was_served = (subscription.options.group, subscription.filter) in shared_elsewhere
+            subscription.is_restored = subscription.options.qos > 0 and not was_served
         try:
             sessions.restore(session, time_left)
         except PacketRefused as error:

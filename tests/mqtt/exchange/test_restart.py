@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 import covey
+from covey.mqtt.cluster.cluster import Cluster
 from covey.mqtt.exchange.ingress import MAX_COVERS
 from tests.waiting import until
 
@@ -68,6 +69,28 @@ async def test_a_session_gets_each_message_once_and_in_order(broker, connect, ti
     await till.publish("orders", b"after")
     office = await connect(broker.port, "office", clean=False)
     assert await payloads_until(office, b"after") == [b"queued", *missed, b"after"]
+
+
+async def test_a_shared_subscription_does_not_repeat_what_another_broker_has_served(
+    broker, serve, connect, till, monkeypatch
+):
+    other_port, other = await serve("other")
+    worker = await connect(broker.port, "worker", clean=False)
+    await worker.subscribe("$share/clerks/orders/shared", "$share/alone/orders/#", qos=1)
+    colleague = await connect(other_port, "colleague")
+    await colleague.subscribe("$share/clerks/orders/shared", qos=1)
+    await until(lambda: any(one.groups for one in serve.brokers[broker.node].cluster.others.values()))
+    await broker.stop()
+    await until(lambda: not serve.brokers[other].cluster.others)
+    await till.wait_subscribed("orders/shared", timeout=60)
+    await till.publish("orders/shared", b"job")
+    await till.publish("orders/end", b"end")
+    assert await payloads_until(colleague, b"job") == [b"job"]
+    # The publisher's messages usually reach a restarted broker before the other broker's state does.
+    monkeypatch.setattr(Cluster, "_scan", lambda _: None)
+    await broker.start()
+    worker = await connect(broker.port, "worker", clean=False)
+    assert await payloads_until(worker, b"end") == [b"job", b"end"]  # Only the group `alone` gets the job.
 
 
 @pytest.mark.parametrize("kind", ["new client", "QoS 0", "new filter"])
