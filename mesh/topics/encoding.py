@@ -24,7 +24,7 @@ def encode_message(
 
     Raises:
         TypeError: the value or the properties cannot be encoded.
-        MessageTooLarge: receivers would not accept it.
+        MessageTooLarge: receivers would not accept the message.
     """
     kind, encoded = encode_value(value, encoding)
     if not isinstance(encoded, (bytes, bytearray, memoryview)):
@@ -46,12 +46,12 @@ def encode_runs(
     """Encode several messages, unless `covey.blocking` has done that in the application's thread.
 
     Raises:
-        TypeError: as `encode_message`, for any of them.
-        MessageTooLarge: one is too large, or `values` is an iterator that exceeds that size altogether.
+        TypeError: a value or the properties cannot be encoded.
+        MessageTooLarge: a value is too large, or `values` is an iterator whose total exceeds the same limit.
     """
     if isinstance(values, Runs):
         return values
-    # A collection is in memory already, but anything else may be endless.
+    # Limit the total size unless `values` is a collection, which is in memory already. An iterator may be endless.
     is_finite = isinstance(values, Collection) and not isinstance(values, range)
     size = 0
     runs = Runs()
@@ -72,7 +72,7 @@ def encode_runs(
             size += len(content) + _VALUE_OVERHEAD
             if size > MAX_FRAME_SIZE and not is_finite:
                 raise MessageTooLarge(size, MAX_FRAME_SIZE, "an iterator that `publish_many` reads at once")
-    # All are checked with their properties before the first is published, so that an error leaves nothing half done.
+    # Check the sizes of all messages before the first is published, so that an error leaves nothing half done.
     for _, contents in runs:
         _check_size(max(map(len, contents)))
     return runs

@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     from .inbox import Inbox
 
 _MAX_PATTERNS = 1000
-"""The closed subscriptions that are remembered. Only those of the last few seconds matter."""
+"""The maximum number of closed subscriptions that are remembered. Only those of the last few seconds matter."""
 _closed_at: BoundedTable[tuple[float, int], float] = BoundedTable(_MAX_PATTERNS)
 """By `_key`, the monotonic time at which a subscription of any node was last closed."""
 
 
 def _key(subscription: Inbox[Any]) -> tuple[float, int]:
-    """Identify the process, which may have been forked, and the pattern, which may be long."""
+    """Identify the process by its start, which a fork changes, and the pattern by its hash, as it may be long."""
     return process_started_at(), hash(subscription.pattern)
 
 
@@ -31,7 +31,5 @@ def note_closed(subscription: Inbox[Any]) -> None:
 def handled_until(subscription: Inbox[Any]) -> float:
     """Return the monotonic time up to which an earlier run or subscription may have handled the messages."""
     if subscription.keeper_clock is not None:
-        return (
-            -inf
-        )  # A keeper recognizes what it has stored, so a quick restart leaves no gap in its history.
+        return -inf
     return _closed_at.get(_key(subscription)) or process_started_at()

@@ -20,8 +20,8 @@ _HIGH_WATER_MARK = 25_000
 """Queue length above which publishers with `wait=True` are paused. The rest is room for what is on its way."""
 _MAX_UNREAD_FACTOR = 1.4
 _EXTRA_MESSAGES = 3
-"""While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
-the largest. Programs rely on being able to publish 320 MiB before they start to read."""
+"""While the application does not read, a subscription accepts `wait=True` messages up to `_MAX_UNREAD_FACTOR` times its
+size limit, plus `_EXTRA_MESSAGES` of the largest. Programs rely on publishing 320 MiB before they start to read."""
 _MAX_RELIABLE_BYTES = 640 << 20
 """The hard limit for `wait=True` messages. It leaves room for the whole queue of one publisher, which fills while this
 process is blocked."""
@@ -30,20 +30,21 @@ _BYTES_IN_FLIGHT = 24 << 20
 buffers."""
 _MAX_SPARED = 100_000
 _SPARED_SHARE = 4
-"""A full queue spares this many kept values in addition, which may take up its size divided by this share."""
+"""A full queue spares up to `_MAX_SPARED` kept values beyond its limit, with at most `max_bytes // _SPARED_SHARE`
+bytes."""
 
 _Series = tuple[str, int]
 """A topic, and the UUID of a sender as a number."""
 
 
 class MessageQueue:
-    """Drops its oldest messages when it is full, except for those with `wait=True`, whose publishers are paused.
+    """A queue that drops its oldest messages when it is full. Those with `wait=True` pause their publishers instead.
 
-    It also spares the newest kept value of each topic and sender, because no later message would make up for it.
+    The queue also spares the newest kept value of each topic and sender, because no later message would make up for it.
 
     Attributes:
-        dropped: the number of messages that it has dropped.
-        max_bytes: the limit for the size of their data.
+        dropped: the number of messages that the queue has dropped.
+        max_bytes: the limit for the total size of the queued data.
     """
 
     dropped: int = 0
@@ -59,8 +60,8 @@ class MessageQueue:
         """The size of each spared value, by its key."""
         self._spared_bytes = 0
         self._queued_values: Counter[_Series] | None = None
-        """The number of kept values in `_batches`. Counting is slow, so it lasts only from an overflow until the queue
-        has been empty."""
+        """The number of kept values in `_batches`, by topic and sender. Counting is slow, so it begins only at an
+        overflow, and ends once the queue has been empty."""
         self._reserved_count = 0
         self._reserved_bytes = 0
         self._reserved_overhead = 0
@@ -72,9 +73,9 @@ class MessageQueue:
         self._waiting = 0
         """Number of queued messages."""
         self._bytes = 0
-        """The size of their data."""
+        """The total size of the data of the queued messages."""
         self._new_arrivals = 0
-        """The messages that were queued since the application's last time slice began (`inbox.py`)."""
+        """The number of messages that were queued since the application's last time slice began (`inbox.py`)."""
         self._lost_before_queued = Losses()
         """Dropped messages that are still to be reported."""
         self.drain_callbacks: list[Callable[[], None]] = []
@@ -121,7 +122,7 @@ class MessageQueue:
             if count <= 0:
                 return
             if waits:
-                # These must not be lost. Backpressure limits them instead (`subscribing/backpressure.py`).
+                # Messages with `wait=True` must not be lost. `subscribing/backpressure.py` limits them instead.
                 self._count_out(messages)
                 self._reserve(object(), messages, size)
                 self._batches.popleft()
@@ -227,7 +228,7 @@ class MessageQueue:
 
     @property
     def has_spare_room(self) -> bool:
-        """Whether it can accept `wait=True` messages above its high-water mark until the application reads."""
+        """Whether more `wait=True` messages fit above the high-water mark while the application does not read."""
         in_flight = _BYTES_IN_FLIGHT * len(self.drain_callbacks)  # Each publisher that waits has a callback.
         limit = min(_MAX_UNREAD_FACTOR * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
         return self._reliable_bytes < limit

@@ -15,12 +15,11 @@ class Start(Value):
     """Where a subscription begins, in timestamps of the publisher.
 
     Attributes:
-        began: when it was opened. It gets the values that were kept then, and all later messages.
-        lookback: it also gets the messages without `keep` of this many nanoseconds before.
-        position, has_numbers: what it has from an earlier cursor; see `Reader`.
-        is_keeper: it also gets the forget notices from before it began.
-        is_snapshot: it gets no later messages.
-        has_returned: its node was a peer before an outage, although it may never have connected.
+        began: when the subscription was opened. It gets the values that were kept then, and all later messages.
+        position, has_numbers: what the subscription has from an earlier cursor; see `Reader`.
+        is_keeper: whether the subscription also gets the forget notices from before `began`.
+        is_snapshot: whether the subscription gets no messages after the catch-up.
+        has_returned: whether the subscriber was a peer before an outage, even if it has never connected.
     """
 
     began: int
@@ -33,7 +32,7 @@ class Start(Value):
 
     @property
     def since(self) -> int:
-        """The position after which it needs messages."""
+        """The position after which the subscription needs messages."""
         return self.position if self.has_numbers else self.began - self.lookback
 
 
@@ -41,8 +40,8 @@ class Past(Value):
     """What a publisher still has of some topics.
 
     Attributes:
-        batches: they account for every message after the position `floor`.
-        numbers: those of the topics at that position.
+        batches: the batches that account for every message after the position `floor`.
+        numbers: the message number of each topic at `floor`.
     """
 
     batches: Sequence[Batch]
@@ -53,15 +52,17 @@ class Past(Value):
 def catch_up(
     start: Start, past: Past, topics: Sequence[Topic], forget_notices: Sequence[Row]
 ) -> Iterator[Batch]:
-    """Yield what a subscription lacks of these topics, as far as it still exists. Its gaps show the rest."""
+    """Yield the batches that a subscription lacks on these topics. Messages that no longer exist appear as gaps."""
     state = sorted([*forget_notices, *(row for topic in topics for row in topic.kept)], key=time_of)
     position = start.position
     values: list[Row] = []
     if not start.has_numbers:
         values = _values_at(start.began, past, topics)
-        # The messages of the lookback are a courtesy, so those that are gone must not count as missed.
+        # The subscription is not entitled to the messages of the lookback, so start after those that are gone. They
+        # would otherwise count as missed.
         wanted_after = max(start.began - start.lookback, min(past.floor, start.began), position)
-        position = max(wanted_after, position + 1)  # The numbers need a position of their own.
+        # The `START` batch must advance the position, or the reader would ignore it as a duplicate.
+        position = max(wanted_after, position + 1)
         rows = [row.as_earlier() for row in values]
         if start.is_keeper:
             rows += forget_notices
@@ -74,7 +75,8 @@ def catch_up(
             yield batch_of_rows(page[-1].time, {}, page, Reason.EARLIER, Retention.FIXED)
         yield batch_of_rows(position, numbers, final, Reason.START, Retention.FIXED)
     if position < past.floor:
-        # A value that was only kept has no place among the messages; see `Log.repeat_kept`.
+        # Leave out values that were kept without being published. They have no number, and `Log.repeat_kept` sends
+        # them.
         rows = [row for row in state if position < row.time <= past.floor and not _is_only_kept(row)]
         yield from summarize(past.floor, {}, rows, Reason.MISSED)
         position = past.floor
@@ -111,7 +113,7 @@ def _values_at(time: int, past: Past, topics: Sequence[Topic]) -> list[Row]:
     for topic in topics:
         found = earlier.get(topic.name, {}) | {row.time: row for row in topic.kept if row.time <= time}
         if found:
-            # The limit at that time is not recorded, so the present number stands in for it.
+            # How many values the topic kept at that time is not recorded, so assume as many as it keeps now.
             values += sorted(found.values(), key=time_of)[-len(topic.kept) :]
     return values
 
@@ -139,11 +141,11 @@ def _numbers_at(position: int, began: int, past: Past, topics: Sequence[Topic]) 
 def _number_before_floor(topic: Topic, at_floor: int, began: int, floor: int) -> int:
     """Estimate a topic's number at a time that the log no longer covers. The result never overstates a loss."""
     if topic.born > began:
-        return 0  # All its messages were published after the subscription began.
+        return 0  # The topic is newer than the subscription, so all its messages count.
     for row in topic.kept:
         if row.number and began < row.time <= floor:
             return row.number - 1
-    # Without a kept value as evidence, only its last message is known to follow the start.
+    # Without a kept value as evidence, only the topic's last message is known to be newer than `began`.
     has_lost_last = began < topic.last_time <= floor
     return at_floor - 1 if has_lost_last else at_floor
 
@@ -156,6 +158,7 @@ def _without_replaced(batch: Batch, began: int, current: set[tuple[str, int]]) -
             rows.append(row)
         elif (row.name, row.time) in current:
             rows.append(row.as_earlier())
-    if batch.retention is Retention.SUMMARY:  # Its gaps are losses.
+    # The gaps of a summary are real losses, so its reason must stay.
+    if batch.retention is Retention.SUMMARY:
         return batch_of_rows(batch.until, batch.last, rows, batch.reason, batch.retention)
     return batch_of_rows(batch.until, batch.last, rows, Reason.EARLIER)

@@ -16,7 +16,7 @@ from .batch import Number
 FIRST_BYTE: Final = 0x90
 """The lowest first byte of these frames."""
 MAX_STORED_PATTERNS: Final = 64
-"""The patterns that an `Opened` lists at most."""
+"""The maximum number of patterns that an `Opened` lists."""
 
 
 class Frame(Struct, array_like=True, gc=False):
@@ -31,7 +31,7 @@ class Hello(Frame, tag=1):
 
     Attributes:
         attempt: increases with each connection of a node, so that a late one cannot replace its successor.
-        subscriptions: those that it opens next. The node has closed all others.
+        subscriptions: the IDs of the subscriptions that the node opens next. It has closed all others.
     """
 
     attempt: Number
@@ -42,20 +42,20 @@ class Open(Frame, tag=2):
     """Starts a subscription, or resumes it. Times are in nanoseconds.
 
     Attributes:
-        position: it has the publisher's messages up to this timestamp; 0 for none.
-        has_numbers: whether it knows the numbers of its topics at that position.
+        position: the timestamp up to which the subscription has the publisher's messages; 0 for none.
+        has_numbers: whether the subscription knows the numbers of its topics at that position.
         sent_at: the time of this request on the publisher's clock, as far as the subscriber knows it.
         is_synchronized: whether the clocks have been compared. If not, `sent_at` is the subscriber's own time.
-        age: how long the subscription had been open by then.
-        lookback: it also wants what was published this long before it was opened.
-        max_age: it wants no older messages; 0 for no limit.
+        age: how long the subscription had been open at `sent_at`.
+        lookback: how long before its opening the subscription also wants messages.
+        max_age: the age beyond which the subscription wants no messages; 0 for no limit.
         wants: the flags for keepers and traffic reports (`wire.py`).
-        stored_since: the time from which it wants the history of keepers; 0 for only their newest values.
-        is_snapshot: it wants only the present values.
-        is_barrier: it is complete when the node's other subscriptions have all earlier messages.
-        is_keeper: it also wants the forget notices from before it was opened.
-        repeats_kept: it wants the kept values again, because last words may have replaced them.
-        wants_behind: it wants to know when the frames of other subscriptions overtake its own.
+        stored_since: the time from which the history of keepers is wanted; 0 for only their newest values.
+        is_snapshot: whether only the present values are wanted.
+        is_barrier: whether the subscription only waits until the node's other ones have all earlier messages.
+        is_keeper: whether the forget notices from before the subscription's opening are wanted too.
+        repeats_kept: whether the kept values are wanted again, because last words may have replaced them.
+        wants_behind: whether the subscription wants to know when the frames of other ones overtake its own.
         connected_for: how long the subscriber had had this connection at `sent_at`.
     """
 
@@ -84,7 +84,7 @@ class Close(Frame, tag=3):
     """Ends a subscription.
 
     Attributes:
-        position: it has the publisher's messages up to this timestamp; None if the subscriber does not say.
+        position: the timestamp up to which the subscription has the messages; None if the subscriber does not say.
     """
 
     id: Number
@@ -96,7 +96,7 @@ class Ack(Frame, tag=4):
 
     Attributes:
         poll: the time in the poll; 0 for none.
-        positions: those of the subscriptions that it has named.
+        positions: the position of each subscription that the poll has named.
         paused: all subscriptions whose queues are so long that publishers with `wait=True` must wait.
         delays: the nanoseconds that the messages of subscriptions take to arrive, if they are late.
     """
@@ -118,7 +118,7 @@ class Opened(Frame, tag=5):
         has_keeper: whether stored values follow.
         may_undercount: the publisher has released messages that the subscription may have wanted, and cannot count
             them.
-        stored: the patterns of its keepers, each with whether it is exact; None if they may store any topic.
+        stored: the patterns of the publisher's keepers, each with whether it is exact; None for any topic.
     """
 
     id: Number
@@ -132,11 +132,10 @@ class Data(Frame, tag=6):
     """A batch, or a piece of its content. A large piece follows as a second part instead.
 
     Attributes:
-        after: for each subscription that it is for, the position that it continues.
-        offset, total: where the piece begins in the content, and the size of that.
-        head: that of the batch, with its last piece.
+        offset, total: where the piece begins in the batch's content, and the size of that content.
+        head: `Batch.head` in the frame with the last piece; otherwise empty.
         overtaken: the subscriptions with `wants_behind` that this frame is the first to overtake.
-        caught_up: those of them that lack nothing once they have this frame.
+        caught_up: the overtaken subscriptions that lack nothing once they have this frame.
     """
 
     after: dict[Number, Number]
@@ -175,7 +174,7 @@ class End(Frame, tag=9):
 
 
 class Clock(Frame, tag=10):
-    """Asks for the publisher's time, which its answer adds."""
+    """Asks for the publisher's time. The publisher returns the frame with `time` filled in."""
 
     asked_at: Number
     time: Number = 0
@@ -194,9 +193,9 @@ class Join(Frame, tag=12):
     """Asks a subscriber to listen to a multicast group, and to report. A receiver gets it again if the group changes.
 
     Attributes:
-        receiver_id: is new for each offer, so that late reports are ignored.
+        receiver_id: a number that is new for each offer, so that late reports are ignored.
         id: the subscription that the feed's frames are for.
-        feed: the identifier in its datagrams.
+        feed: the identifier in the feed's datagrams.
         group: selects the multicast group.
         datagram_size: the bytes in a full datagram.
     """
@@ -211,8 +210,8 @@ class Join(Frame, tag=12):
 class Key(Frame, tag=13):
     """Starts an epoch at the datagram `first`. `keys` is empty in an open mesh.
 
-    A receiver's first one follows all `Data` that the connection has for its subscription. The receiver opens no record
-    without it, so the feed cannot overtake those frames.
+    A receiver's first `Key` follows all `Data` frames that the connection has for its subscription. The receiver opens
+    no record without that key, so the feed cannot overtake those frames.
     """
 
     epoch: bytes
@@ -235,7 +234,7 @@ class Status(enum.IntEnum):
 
     OK = 0
     POLLED = 1
-    """A `Poll` has named its subscription, and it has read its socket since."""
+    """A `Poll` has named the receiver's subscription, and the receiver has read its socket since."""
     CANNOT_JOIN = 2
     FORGED = 3
 
@@ -244,9 +243,9 @@ class ReceiverReport(Frame, tag=16):
     """A receiver's progress.
 
     Attributes:
-        received: it has verified all datagrams before this one; 0 before its first `Key`.
+        received: the number of the first datagram that is not verified yet; 0 before the first `Key`.
         heard: the number after the highest one that multicast has brought; 0 before the first probe.
-        window: the number of datagrams that fit into its socket buffer.
+        window: the number of datagrams that fit into the receiver's socket buffer.
         gaps: the first number and the length of each new run of missing datagrams.
     """
 

@@ -25,10 +25,9 @@ class Recent:
     only as much as its own topics. Publishing never pays for that index.
 
     Attributes:
-        floor: it has every message after this position.
-        stale_until: the batches up to this position are only for subscriptions that resume.
-        size, max_size: the bytes that it holds, and their limit.
-        added_bytes: the size of all batches that it has ever had.
+        floor: the position after which the batches have every message.
+        size, max_size: the total size of the batches in bytes, and its limit.
+        added_bytes: the total size of all batches that were ever added.
     """
 
     def __init__(self) -> None:
@@ -38,7 +37,8 @@ class Recent:
         self.added_bytes = 0
         self.max_size = MAX_RECENT_BYTES
         self._flushes: deque[Sequence[Batch]] = deque()
-        """For each flush, its batches for different sets of cursors. They have the same position."""
+        """For each flush, its batches for different sets of cursors. The batches of one flush have the same
+        position."""
         self._index: _Index | None = None
 
     def add(self, parts: Sequence[Batch]) -> None:
@@ -47,7 +47,7 @@ class Recent:
         for part in parts:
             self.size += part.size
             self.added_bytes += part.size
-        # The newest stays however large it is, because a request for it may be on its way.
+        # The newest flush stays however large it is, because a request for it may be on its way.
         while self.size > self.max_size and len(self._flushes) > 1:
             self._release_oldest()
 
@@ -69,7 +69,7 @@ class Recent:
             self._index = None
 
     def rewind(self, position: int, size: int) -> int:
-        """Return a position that precedes another by batches of about this many bytes, as far as there are any."""
+        """Return the position that is about `size` bytes of batches before `position`; 0 if there are not that many."""
         index = bisect_right(self._flushes, position, key=lambda parts: parts[0].until)
         while index and size > 0:
             index -= 1
@@ -119,7 +119,8 @@ class _Index:
     """The batches of each topic, between the positions `after` and `until`.
 
     Attributes:
-        expires_at: it is discarded when the floor passes this position, so that it holds few released batches.
+        expires_at: the index is discarded when `Recent.floor` passes this position, so that it keeps few released
+            batches alive.
     """
 
     def __init__(self, position: int) -> None:

@@ -86,7 +86,7 @@ class SendingSockets:
         self._on_drained = on_drained
         self._buffer_size = tuning.MIN_SEND_BUFFER
         self._fallback_size: int | None = None
-        """The previous size, while a larger one is on trial."""
+        """The previous size of the send buffer, while a larger one is on trial."""
         self._max_trial_size = tuning.MAX_SEND_BUFFER
         self.current = self._open(group)
         self.group = group
@@ -144,12 +144,11 @@ class SendingSockets:
         self.current = self._open(group)
         self.group = group
         if old.is_blocked:
-            # It would later call `_adapt_buffer` and `on_drained`, which concern `current`. Closing it drops the
-            # datagrams that the kernel has not taken, but the receivers are leaving that group, and get them as
-            # repairs.
+            # Close a blocked socket, because it would later call `_adapt_buffer` and `on_drained`, which concern
+            # `current`. That drops the datagrams that the kernel has not taken, but the receivers get them as repairs.
             old.close()
         elif old.is_busy:
-            # The kernel still holds its datagrams, and only an open socket shows that they keep the link busy.
+            # Keep the socket open while the kernel has its datagrams, so that `is_busy` still reports the busy link.
             self._former.append(old)
         else:
             old.close()

@@ -51,7 +51,7 @@ class DirectWriters:
         self._keepers: dict[TellKeeper, _Keeper] = {}
 
     def handle_copy(self, tell: TellKeeper, subscription: Inbox[Any], writer: UUID, published: int) -> None:
-        """Stop the further copies from a keeper that has sent one, now or once the subscription is live."""
+        """Handle a copy from a keeper: decline further ones now, or once the subscription is live at the writer."""
         if subscription.is_snapshot:
             return
         if tell not in self._keepers:

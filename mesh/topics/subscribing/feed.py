@@ -99,7 +99,7 @@ class FeedListener:
         self._pass_on()
 
     def handle_poll(self, poll: Poll) -> None:
-        """Report if a poll names the feed's subscription. The publisher takes that as proof of what has arrived."""
+        """Send a report if a poll names the feed's subscription, so that the publisher learns what has arrived."""
         if self._receiver is not None and self._subscription in poll.subscriptions:
             self._read_socket()
             self._receiver.handle_poll()
@@ -231,7 +231,7 @@ class FeedListener:
         return is_drained and not segment
 
     def _report_forgeries(self, genuine: int) -> None:
-        """Report the foreign datagrams before a number that has come from the publisher's address."""
+        """Report as forged the foreign datagrams before the number `genuine`, which the publisher has sent."""
         while self._foreign:
             source, number = self._foreign[0]
             if number >= genuine:
