@@ -1,10 +1,11 @@
 """Keeps a node that returns from an outage apart from its peers, until it knows that none of them has been revoked.
 
-The hold begins once all peers on other machines are lost, or have been unreachable for some seconds. It ends when the
-network is back, and the members have had time to send their list. Peers on this machine are not affected.
+The quarantine begins once all peers on other machines are lost, or have been unreachable for some seconds. It ends when
+the network is back, and the members have had time to send their list. Peers on this machine are not affected.
 
-A peer that enters meanwhile is held as at the node's start (`hold.py`). One that has never exited stays a peer, but its
-messages and new connections wait. Its old ones are reset, because the kernel would deliver their backlog at once.
+A peer that enters meanwhile is quarantined as at the node's start (`quarantine.py`). One that has never exited stays a
+peer, but its messages and new connections wait. Its old ones are reset, because the kernel would deliver their backlog
+at once.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from covey.system.interface_lookup import is_local_address
 from covey.transports.authentication import without_port
 
 from ..events import AnyEvent, Entered, Evasive, Exited, Recovered, Shout, Whisper
-from .hold import PeerHold, delay_verdicts
+from .quarantine import Quarantine, delay_verdicts
 
 if TYPE_CHECKING:
     from covey.security.mechanism import Security
@@ -37,29 +38,29 @@ _POLL_INTERVAL = 0.02
 _LOST = frozenset({"expired", "link lost", "out of reach"})
 
 
-class OutageHold:
-    """Holds the connections and messages of other machines from an outage until `release`.
+class OutageQuarantine:
+    """Quarantines the connections and messages of other machines from an outage until `release`.
 
     Attributes:
         queue: the handshakes, dials and messages that wait. Each outage has a new one.
-        hidden: the peers that have entered during the hold, and that the rest of the node must not know of.
+        hidden: the peers that have entered during the quarantine, and that the rest of the node must not know of.
     """
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         self._table = connections.table
-        self.queue = PeerHold(is_active=False)
+        self.queue = Quarantine(is_active=False)
         self.hidden: set[UUID] = set()
         self._silent: set[UUID] = set()
         """The peers on other machines that have become evasive or were lost, while no other one has been heard."""
         self._senders: set[UUID] = set()
         """The peers that have events in the queue."""
         self._survivors: set[UUID] = set()
-        """The peers on other machines that have not exited since the hold began."""
+        """The peers on other machines that have not exited since the quarantine began."""
         self._has_silence = asyncio.Event()
         self._has_contact = asyncio.Event()
 
-    # -- what is held
+    # -- what is quarantined
 
     def handle_event(self, event: AnyEvent) -> bool:
         """Note a peer event; return whether it belongs into `queue`."""
@@ -89,10 +90,10 @@ class OutageHold:
         self._has_silence.set()
 
     def guard(self, security: Security) -> Security:
-        """Return server security that decides about a client on another machine only after an outage's hold."""
-        return delay_verdicts(security, lambda request: self._hold_of(request.address))
+        """Return server security that decides about a client on another machine only after an outage's quarantine."""
+        return delay_verdicts(security, lambda request: self._quarantine_of(request.address))
 
-    def _hold_of(self, host: str) -> PeerHold | None:
+    def _quarantine_of(self, host: str) -> Quarantine | None:
         if not self.queue.is_queueing or is_local_address(host):
             return None
         self._has_contact.set()
@@ -111,10 +112,10 @@ class OutageHold:
     # -- the course of an outage
 
     async def wait_for_return(self) -> None:
-        """Wait for an outage, start to hold, and return once the members that are back have had time to answer."""
+        """Wait for an outage, start the quarantine, and return once the members that are back could answer."""
         await self._wait_for_outage()
         self.queue.close()
-        self.queue = PeerHold(is_active=True)
+        self.queue = Quarantine(is_active=True)
         self._has_contact.clear()
         self._reset_connections()
         await self._has_contact.wait()
@@ -129,7 +130,7 @@ class OutageHold:
     async def release(
         self, is_permitted: Callable[[AnyEvent], bool], deliver: Callable[[AnyEvent], None]
     ) -> None:
-        """End the hold, and deliver the events that are still permitted."""
+        """End the quarantine, and deliver the events that are still permitted."""
         hidden = self.hidden
         self.hidden = set()
 

@@ -1,8 +1,9 @@
 """Decides when a new node's revocation list is as current as that of the members in its reach.
 
 A program that starts from an old copy of its folder, as in a container, trusts a member that was revoked meanwhile,
-until another one has sent it the current list. A short program would be done by then. So its peers are held until
-`check_list` returns (`connections/hold.py`). Publishing need not wait, because new subscribers get the recent messages.
+until another one has sent it the current list. A short program would be done by then. So its peers are quarantined
+until `check_list` returns (`connections/quarantine.py`). Publishing need not wait, because new subscribers get the
+recent messages.
 """
 
 from __future__ import annotations

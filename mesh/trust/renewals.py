@@ -83,7 +83,7 @@ class Renewals:
         certificate = self._trust.encoded_certificate()
         self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
         # A certificate that is too large for announcements is sent to all peers.
-        peers = members.connected_peers() if self._trust.announces else members.peers_with_held()
+        peers = members.connected_peers() if self._trust.announces else members.peers_with_quarantined()
         for peer in peers:
             members.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])
         members.repeat_groups()
@@ -105,7 +105,7 @@ class Renewals:
         members = self._members
         permissions = self._trust.permissions_of(public_key)
         dispatcher = self._dispatcher()
-        for peer in [peer for peer in members.peers_with_held() if peer.public_key == public_key]:
+        for peer in [peer for peer in members.peers_with_quarantined() if peer.public_key == public_key]:
             groups = frozenset(group for group in peer.groups if permissions.allow(Action.GROUP, group))
             services = frozenset(
                 service for service in peer.services if permissions.allow(Action.OFFER, service)

@@ -91,7 +91,7 @@ async def test_a_returning_member_exchanges_nothing_with_a_revoked_one(
 @pytest.mark.parametrize("layout", ["link", "routed"])
 @pytest.mark.parametrize(("outage", "expired"), [(3, None), (14, None), (14, 60)])
 @simulated
-async def test_the_hold_after_an_outage_loses_no_message(world, tmp_path, layout, outage, expired):
+async def test_the_quarantine_after_an_outage_loses_no_message(world, tmp_path, layout, outage, expired):
     mesh, _, heard = await start(world, tmp_path, layout, expired)
     returning = mesh.members[1]
     returning.host.unplug()

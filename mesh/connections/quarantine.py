@@ -1,8 +1,9 @@
-"""Holds a new node's peers at its entrance, until it knows that none of them has been revoked.
+"""Quarantines a new node's peers, until it knows that none of them has been revoked.
 
-A held peer is a peer to membership, so discovery goes on, and a revocation list can arrive. Topics, services, the
-catalog and the application learn of it only when the hold ends (`trust/list_check.py`), and so need no checks of their
-own. A peer comes in by its events, which wait in a queue, and by connections of its own, which wait in their handshake.
+A quarantined peer is a peer to membership, so discovery goes on, and a revocation list can arrive. Topics, services,
+the catalog and the application learn of it only when the quarantine ends (`trust/list_check.py`), and so need no checks
+of their own. A peer comes in by its events, which wait in a queue, and by connections of its own, which wait in their
+handshake.
 """
 
 from __future__ import annotations
@@ -19,28 +20,28 @@ if TYPE_CHECKING:
     from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
 
 _MAX_BYTES = 256 << 20
-"""The limit for the held whispers and shouts. A reader of events gets as much room."""
+"""The limit for the quarantined whispers and shouts. A reader of events gets as much room."""
 _BYTES_PER_MESSAGE = 500
-"""What a held message takes besides its frames."""
+"""What a quarantined message takes besides its frames."""
 _RELEASE_BATCH = 1000
 """Messages that are released in one iteration of the event loop. All at once could overflow the readers' queues. It is
 more than the mailbox reads in an iteration, so the queue shrinks."""
 
 
-class LaterHold(Protocol):
-    """What the connections use of the hold after an outage (`outage.py`)."""
+class LaterQuarantine(Protocol):
+    """What the connections use of the quarantine after an outage (`outage.py`)."""
 
     hidden: set[UUID]
     """The peers that the rest of the node must not know of."""
 
     def guard(self, security: Security) -> Security:
-        """Return server security whose handshakes wait during the hold."""
+        """Return server security whose handshakes wait during the quarantine."""
 
     async def wait_after_dial(self, uuid: UUID) -> None:
         """Wait until a new connection to a peer may be used."""
 
 
-class PeerHold:
+class Quarantine:
     """The events and handshakes that wait.
 
     Attributes:
@@ -57,7 +58,7 @@ class PeerHold:
 
     @property
     def has_peers(self) -> bool:
-        """Whether any peer is being held."""
+        """Whether any peer is quarantined."""
         return len(self._events) > 0
 
     def has_room_for(self, message: Whisper | Shout) -> bool:
@@ -70,25 +71,25 @@ class PeerHold:
         self._events.append(event)
 
     def guard(self, security: Security) -> Security:
-        """Return server security that decides about a client only when the hold has ended."""
+        """Return server security that decides about a client only when the quarantine has ended."""
         if not self.is_queueing:
             return security
         return delay_verdicts(security, lambda _request: self if self.is_queueing else None)
 
     async def wait(self) -> None:
-        """Wait until the hold has ended."""
+        """Wait until the quarantine has ended."""
         if self.is_queueing:
             await self._ended.wait()
 
-    async def wait_for_held(self) -> None:
-        """Wait until the peers that are being held, if there are any, have entered or were refused."""
+    async def wait_for_quarantined(self) -> None:
+        """Wait until the peers that are quarantined, if there are any, have entered or were refused."""
         if self.has_peers:
             await self.wait()
 
     async def release(
         self, is_permitted: Callable[[AnyEvent], bool], deliver: Callable[[AnyEvent], None]
     ) -> None:
-        """End the hold, and deliver the events that are still permitted."""
+        """End the quarantine, and deliver the events that are still permitted."""
         self._events = deque(filter(is_permitted, self._events))
         self._bytes = sum(map(_size_of, self._events))
         self.is_active = False
@@ -111,22 +112,22 @@ class PeerHold:
 
 
 def delay_verdicts(
-    security: Security, hold_of: Callable[[AuthenticationRequest], PeerHold | None]
+    security: Security, quarantine_of: Callable[[AuthenticationRequest], Quarantine | None]
 ) -> Security:
-    """Return server security that decides about a client only when its hold, if it has one, has ended."""
+    """Return server security that decides about a client only when its quarantine, if it has one, has ended."""
     from covey.transports.authentication import with_authenticator
 
     authenticator = security.authenticator
     assert authenticator is not None
 
-    async def decide_later(request: AuthenticationRequest, hold: PeerHold) -> AuthenticationReply:
-        await hold.wait()
+    async def decide_later(request: AuthenticationRequest, quarantine: Quarantine) -> AuthenticationReply:
+        await quarantine.wait()
         reply = authenticator(request)
         return await reply if isinstance(reply, Awaitable) else reply
 
     def decide(request: AuthenticationRequest) -> AuthenticationReply | Awaitable[AuthenticationReply]:
-        hold = hold_of(request)
-        return authenticator(request) if hold is None else decide_later(request, hold)
+        quarantine = quarantine_of(request)
+        return authenticator(request) if quarantine is None else decide_later(request, quarantine)
 
     return with_authenticator(security, decide)
 
