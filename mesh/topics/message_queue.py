@@ -136,7 +136,7 @@ class MessageQueue:
                 self._batches.popleft()
 
     def _count_out(self, messages: Messages) -> dict[int, _Series]:
-        """Note that messages leave `_batches`; return the kept values that have no successor there, by position."""
+        """Note that messages leave `_batches`. Return, by index, the kept values that have no newer one there."""
         newest = {}
         if self._queued_values:
             for position, series in _values_in(messages).items():

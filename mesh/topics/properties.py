@@ -31,7 +31,8 @@ _RESERVED: Final = "$covey/"
 DELETED: Final = "$covey/deleted"
 """Marks an empty kept message as a deletion."""
 RETAINED: Final = "$covey/retained"
-"""Marks a value of `retain`. Keepers serve it, and a deletion ends it, even while its publisher runs."""
+"""Marks a value that was written with `Node.retain`. Keepers serve it, and a deletion ends it, even while its publisher
+runs."""
 _LENGTH = Struct("!H")
 _MAX_SIZE: Final = 4096
 """Maximum size in bytes of an application's properties on one message. They travel with every message, and the size
@@ -84,7 +85,7 @@ class Parts(NamedTuple):
     data: bytes
     keep: bool
     properties: bytes
-    """Encoded; empty for none."""
+    """The encoded properties; empty if there are none."""
 
 
 def join(encoding: int, data: bytes, properties: bytes, *, keep: bool = False) -> tuple[int, bytes]:
@@ -100,7 +101,7 @@ def split(encoding: int, content: bytes) -> Parts:
     """Return the parts of a message's content.
 
     Raises:
-        ValueError: its properties are invalid.
+        ValueError: the message's properties are invalid.
     """
     properties = b""
     if encoding & _HAS_PROPERTIES:
@@ -115,8 +116,8 @@ def encode_properties(properties: Mapping[str, str] | None) -> bytes:
     """Return properties for `join`.
 
     Raises:
-        TypeError: they are not strings, or cannot be encoded.
-        OptionError: they are too long.
+        TypeError: the properties are not strings, or cannot be encoded.
+        OptionError: the properties are too long.
     """
     if not properties:
         return b""
@@ -139,7 +140,7 @@ def read_properties(encoded: bytes) -> Mapping[str, str]:
     """Decode properties.
 
     Raises:
-        ValueError: they are invalid or too long.
+        ValueError: the properties are invalid or too long.
     """
     if len(encoded) <= _MAX_CACHED_SIZE:
         return _parse_cached(encoded)

@@ -117,7 +117,7 @@ class SendingSockets:
             self._fallback_size = size
 
     def handle_loss(self) -> None:
-        """Undo a trial. A buffer that exceeds the interface's queue never fills, so nothing else shrinks it."""
+        """Undo `_try_larger_buffer` after a loss. A buffer beyond the interface's queue never shrinks otherwise."""
         if self._fallback_size is not None:
             self._max_trial_size = self._fallback_size
             self._resize(self._fallback_size)

@@ -48,15 +48,13 @@ class RemoteReceiver:
     """The state of one subscriber in a feed.
 
     Attributes:
-        id: identifies it in frames; each offer has a new one.
-        has_joined, is_reached: whether it has answered the offer, and reported a probe.
-        first_frame: the number of its first frame; None until it is admitted.
-        is_started: whether it has been sent the number of the datagram in which that frame begins.
-        received, heard: the values from its latest report.
-        holding: ticks during which it held up the others, minus ticks during which it did not.
+        has_joined, is_reached: whether the receiver has answered the offer, and whether it has reported a probe.
+        first_frame: the number of the receiver's first frame; None until it is admitted.
+        received, heard: the values from the latest `ReceiverReport`.
+        holding: the ticks during which the receiver delayed the others, minus those during which it did not.
         awaits_backlog: set by the owner while the feed is behind, and the receiver's key waits behind a backlog.
-        shares_port: set by the owner if its node has other subscriptions, which the feed can delay.
-        failure: set when it must leave the feed.
+        shares_port: set by the owner if the receiver's node has other subscriptions, which the feed can delay.
+        failure: why the receiver must leave the feed; None while it may stay.
     """
 
     def __init__(self, receiver_id: int) -> None:
@@ -76,28 +74,28 @@ class RemoteReceiver:
         self._sample_start = 0
         """The datagram number at which the window was last adjusted."""
         self._lost = 0
-        """The datagrams that were repaired since then."""
+        """The number of datagrams that were repaired since `_sample_start`."""
         self._unheard_ticks = 0
         """Ticks for which `heard` has been overdue."""
         self._stalled_ticks = 0.0
         """Ticks for which `received` has been overdue. Those in which the link was congested count only in part."""
         self._is_polled = False
         self._has_lost = False
-        """Whether losses have ever halved its window."""
+        """Whether losses have ever halved the receiver's window."""
 
     @property
     def limit(self) -> int:
-        """The number of the first datagram that it has no room for."""
+        """The number of the first datagram that the receiver has no room for."""
         return min(self.heard + self.window, self.received + MAX_AHEAD)
 
     @property
     def is_overdue(self) -> bool:
-        """Whether it should have answered the last request for a report, which may have been lost."""
+        """Whether the receiver should have answered the last request for a report. That request may have been lost."""
         return self.is_reached and 1 < self._unheard_ticks < tuning.UNREACHED_TICKS
 
     @property
     def seems_unreached(self) -> bool:
-        """Whether it has been in the group for a while without hearing a probe."""
+        """Whether the receiver has been in the group for a while without hearing a probe."""
         return not self.is_reached and self._unheard_ticks >= tuning.UNREACHED_TICKS
 
     @property
@@ -110,7 +108,7 @@ class RemoteReceiver:
         return True
 
     def start(self, number: int) -> None:
-        """Set the datagram at which its first frame begins."""
+        """Set the number of the datagram in which the receiver's first frame begins."""
         self.is_started = True
         self.received = number
         self.heard = number
@@ -118,7 +116,7 @@ class RemoteReceiver:
         self._sample_start = number
 
     def fail(self, failure: FallbackReason) -> None:
-        """Record why it must leave, unless there is a reason already."""
+        """Record why the receiver must leave the feed, unless there is a reason already."""
         self.failure = self.failure or failure
 
     def handle_report(self, report: ReceiverReport, sent: int) -> list[tuple[int, int]]:
@@ -126,7 +124,8 @@ class RemoteReceiver:
         if report.status in _REQUESTED:
             self.failure = _REQUESTED[report.status]
             return []
-        if report.heard > sent or report.received > sent:  # It has datagrams that this node never sent.
+        # The receiver reports datagrams that this node never sent.
+        if report.heard > sent or report.received > sent:
             self.failure = FallbackReason.FORGED
             return []
         self.has_joined = True
@@ -135,7 +134,7 @@ class RemoteReceiver:
         if report.heard > self.heard or is_newly_reached:
             self._handle_progress(report)
         elif report.status is Status.POLLED and self._is_polled:
-            # It has read its socket before this answer, and has still heard nothing new.
+            # The receiver has read its socket before answering the poll, and has still heard nothing new.
             self.failure = FallbackReason.CUT if self.is_reached else FallbackReason.UNREACHED
         if not self.is_started:
             return []
@@ -155,7 +154,7 @@ class RemoteReceiver:
         return ranges
 
     def handle_complete(self, report: ReceiverReport, sent: int) -> bool:
-        """Fast path of `handle_report`: it has everything, and its window cannot change. Return whether it applied."""
+        """Fast path of `handle_report` for a receiver with all datagrams and a full window. Return if it applied."""
         if report.status or report.gaps or self._lost:
             return False
         if self.failure is not None or not self.is_started:
@@ -199,12 +198,12 @@ class RemoteReceiver:
         self._lost = 0
 
     def tick(self, ack_mark: int, *, lag: int, held_others: int, is_link_busy: bool) -> bool:
-        """Advance the timeouts, and return whether to poll it over its connection.
+        """Advance the timeouts, and return whether to poll the receiver over its connection.
 
         Args:
             ack_mark: all receivers were asked to acknowledge the datagrams before this number.
-            lag: the ticks since another receiver first reported more than it has.
-            held_others: the ticks since the last call, if the feed waits for it although others have room; else 0.
+            lag: the ticks since another receiver first reported more than this one has.
+            held_others: the ticks since the last call if the feed waits for this receiver while others have room, or 0.
             is_link_busy: whether datagrams are waiting for the link.
         """
         is_admitted = self.first_frame is not None
@@ -226,14 +225,15 @@ class RemoteReceiver:
             else:
                 self._stalled_ticks = 0
 
-        # An open offer delays nobody, so only its expiry applies.
+        # A receiver that is not admitted yet delays nobody, so only check whether its offer has expired.
         if not is_admitted:
             if self._unheard_ticks > tuning.MAX_OFFER_TICKS:
                 self.fail(FallbackReason.UNREACHED)
             return False
 
         if held_others:
-            # On a busy machine, ticks are rare. The time between them counts unless the hold-up has only just begun.
+            # On a busy machine, calls of `tick` are rare. Count all the time since the last one, unless this receiver
+            # has only just begun to delay the others.
             self.holding += held_others if self.holding else 1
         else:
             self.holding = max(0, self.holding - 1)

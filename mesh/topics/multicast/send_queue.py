@@ -15,8 +15,8 @@ class FeedFrame(NamedTuple):
 
     Attributes:
         number: counts the frames of the feed, from 0.
-        after: the position that it continues.
-        queued_at: monotonic seconds.
+        after: the position after which the frame's batch begins.
+        queued_at: the monotonic time at which the frame was added.
     """
 
     number: int
@@ -51,7 +51,7 @@ class SendQueue:
         return iter(self._frames)
 
     def add(self, message: Message, after: int, now: float) -> None:
-        """Append a frame for all admitted receivers. It continues the position `after`."""
+        """Append a frame for all admitted receivers. Its batch begins after the position `after`."""
         frame = FeedFrame(self.added, message, message_size(message), after, now)
         self._frames.append(frame)
         self.added += 1

@@ -43,7 +43,7 @@ class _Record(NamedTuple):
     end: int
     datagrams: bytes
     frames: list[FeedFrame]
-    """The frames that end in it."""
+    """The frames that end in this record."""
 
 
 _FIRST_OF = attrgetter("first")
@@ -64,7 +64,7 @@ class FeedSender:
         queue: the frames that have not been sent yet.
         output: frames for the receivers' connections, in order.
         silent: the receivers that have reported nothing new for so long that they must be polled.
-        is_current: set by the owner while the queue is young and it reads reports promptly, so that fewer will do.
+        is_current: set by the owner while frames hardly wait. The sender then requests reports less often.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -82,23 +82,24 @@ class FeedSender:
         self._fastest: list[tuple[int, int]] = []
         """The progress of the fastest receiver: its values of `received`, each with the tick of its report."""
         self._answered = 0
-        """The highest `received` in a report. One about a gap may come long before the request that others answer."""
+        """The highest `received` in any report. A report of a gap may come long before the others answer a request."""
         self._marks = [1]
-        """The datagram numbers up to which reports were requested, from the last that all receivers have acknowledged.
-        They differ, and no receiver is more than `MAX_AHEAD` datagrams behind, which bounds their number."""
+        """The datagram numbers up to which reports were requested, beginning with the last that all receivers have
+        acknowledged. The numbers are distinct, and no receiver is over `MAX_AHEAD` datagrams behind, so the list is
+        short."""
         self._asked = 1
-        """The last of them that a datagram has carried."""
+        """The last entry of `_marks` that has been sent in a datagram."""
         self._full: set[RemoteReceiver] = set()
         """The receivers whose reports the next record is waiting for."""
         self._wanted_end = 0
-        """The limit that they must reach."""
+        """The `limit` that the receivers in `_full` must reach before the next record is sent."""
         self._epoch = bytes(EPOCH_SIZE)
         self._next = 1
         """The number of the next datagram."""
         self._announced = 1
-        """Its value at the last heartbeat."""
+        """The value of `_next` at the last heartbeat or request for reports."""
         self._sent_at_tick = 1
-        """Its value at the last tick."""
+        """The value of `_next` at the last tick."""
         self._asked_at_tick = 1
         """The value of `_asked` at the last tick."""
         self._limit = 0
@@ -112,7 +113,7 @@ class FeedSender:
         """The tick at which the next request for reports is due."""
         self._key_ticks = 0
         self._key_end = 0
-        """The tick and the datagram number at which the epoch ends. The number is set to 0 to end it early."""
+        """The tick and the datagram number at which the epoch ends. Setting `_key_end` to 0 ends it early."""
         self._wants_heartbeat = False
         self._wants_probe = False
         self._has_new_reports = False
@@ -135,7 +136,8 @@ class FeedSender:
         self._full.discard(receiver)
         if receiver.is_started:
             self._started.remove(receiver)
-            self._key_end = 0  # Its keys must not open what follows.
+            # End the epoch, so that the dismissed receiver's keys cannot open later records.
+            self._key_end = 0
         elif receiver.first_frame is not None:
             self._waiting.remove(receiver)
         # Receivers that have not started get only the frames from their own first one on.
@@ -183,7 +185,7 @@ class FeedSender:
         """Return the ticks since another receiver first reported more than this one."""
         if not receiver.is_started:
             return 0
-        # Without its key it cannot verify anything.
+        # A receiver cannot verify anything while its key waits behind a backlog, so judge it by what it has heard.
         progress = receiver.heard if receiver.awaits_backlog else receiver.received
         index = bisect_right(self._fastest, progress, key=_NUMBER_OF)
         if index == len(self._fastest):
@@ -234,7 +236,7 @@ class FeedSender:
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether the latest report cannot have made a datagram due: there is none, or other reports are missing."""
+        """Whether the sender has no probe or record to send now: the queue is empty, or reports are still missing."""
         if self._wants_probe:
             return False
         return bool(self._full) or not self.queue
@@ -242,14 +244,17 @@ class FeedSender:
     # -- datagrams
 
     def next_datagrams(self, *, has_room: bool = True) -> bytes | None:
-        """Return the next datagrams to send, or None. All but the last have `size` bytes. Data needs `has_room`."""
+        """Return the next datagrams to send, or None. All but the last have `size` bytes.
+
+        Without `has_room`, only probes and heartbeats are returned.
+        """
         if self._has_new_reports:
             self._release()
         if self._wants_probe:
             self._wants_probe = False
             return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
         if self._asked < self._ack_mark:
-            # On a full link, data would put off this request for reports indefinitely.
+            # Send the request for reports first. On a full link, data would put it off indefinitely.
             return self._heartbeat()
         if self.queue and has_room:
             has_newcomer = self._waiting and self._waiting[0].first_frame == self.queue.taken
@@ -278,7 +283,8 @@ class FeedSender:
         queue = self.queue
         remaining = max(0, queue.size - queue.offset) + _MAX_FRAMING * len(queue)
         end = self._next + min(MAX_PIECES, remaining // self.size + _SPARE_DATAGRAMS)
-        # A small record in flight would otherwise leave half of the smallest window unused.
+        # Shorten the record to fit into the window. A small record in flight would otherwise leave half of the smallest
+        # window unused.
         if self._next + _MIN_CUT_RECORD <= self._limit < end:
             return self._limit
         return end
@@ -339,7 +345,8 @@ class FeedSender:
         flags = LAST
         ends_requested_frame = taken < self._ask_until and bool(completed)
         if ends_requested_frame or self._is_request_due(completed):
-            flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
+            # No heartbeat needs to follow this record, because a missing report reveals that its end was lost.
+            flags |= ASK
             self._announced = self._next
             self._asked = self._next
             self._marks.append(self._next)
@@ -384,7 +391,7 @@ class FeedSender:
 
         Args:
             elapsed: the ticks since the last call.
-            can_send: whether the feed would send if all receivers had room. Otherwise none of them holds it up.
+            can_send: whether the feed would send if all receivers had room. If not, no receiver counts as delaying it.
             is_link_busy: whether datagrams are waiting for the link, so that no receiver can have heard them.
         """
         if self._has_new_reports:
@@ -397,7 +404,8 @@ class FeedSender:
         for receiver in lagging:
             if not self.queue:
                 receiver.holding = 0
-            # The time since the last tick is not the fault of a receiver that has answered all that was asked by then.
+            # A receiver that has answered all requests up to the last tick is charged only one tick, however much time
+            # has passed since.
             waited = elapsed if receiver.heard < self._asked_at_tick else 1
             lag = self._lag_of(receiver)
             held = waited if receiver in holding else 0
@@ -429,14 +437,16 @@ class FeedSender:
     def _holding_others(self, *, is_link_busy: bool) -> set[RemoteReceiver]:
         """Return the receivers that have no room for the next record, if any other has.
 
-        On a busy link, only those count that owe a report which another has sent. They cost the feed its share of it.
+        On a busy link, a receiver counts only if it owes a report that another one has sent. Waiting for it then costs
+        the feed its share of the link.
         """
         full = self._receivers_without_room() if self.queue else set()
         if len(full) == len(self._started):
-            return set()  # All lack room, so none of them holds up another.
+            return set()  # All receivers lack room, so none of them delays another.
         if not is_link_busy:
             return set(full)
-        # Only reports count. A receiver that has just started has not heard the datagrams before its first one.
+        # Compare with what receivers have reported, not with their starting numbers. A receiver that has just started
+        # has not heard the datagrams before its first one.
         answered = bisect_right(self._marks, self._answered)
         level = self._marks[answered - 1] if answered else 0
         return {receiver for receiver in full if receiver.heard < level or not receiver.is_reached}

@@ -14,8 +14,8 @@ from ..host import TopicHost
 from .xpub import PublisherSocket
 
 _CHECKS_PER_TURNOVER: Final = 4
-"""The peers are examined this often while the recent batches are replaced once. Doing that for each message would be
-slow in a large mesh. A wait begins at half of their limit, so one further interval still fits."""
+"""The peers are checked this many times while the recent batches are replaced once. A check for each message would be
+slow in a large mesh. A wait begins at half of `Recent.max_size`, so one further interval still fits."""
 
 
 class Newcomers:
@@ -31,9 +31,10 @@ class Newcomers:
         self._checked_bytes = 0
         """The value of `Recent.added_bytes` at the end of the last check."""
         self._topics: OrderedDict[str, int] = OrderedDict()
-        """For each topic with such messages in the recent batches, that value at its last one; oldest first."""
+        """For each topic with `wait=True` messages in the recent batches, `Recent.added_bytes` at its last one; oldest
+        first."""
         self._needs_from: dict[UUID, int] = {}
-        """For each newcomer, that value at the last check that had not found it yet."""
+        """For each newcomer, `Recent.added_bytes` at the last check before it was found. It needs all later batches."""
         self._deadlines: dict[UUID, float] = {}
         """For each newcomer that has been waited for, the loop time at which it is given up."""
 
@@ -56,7 +57,10 @@ class Newcomers:
             self._topics.popitem(last=False)
 
     async def wait(self, size: int) -> None:
-        """Wait for the newcomers whose messages this many more bytes would endanger. Each gets its time only once."""
+        """Wait for the newcomers whose messages `size` more bytes could push out of the recent batches.
+
+        Each newcomer is given its timeout only once.
+        """
         if not self._has_discovered:
             await _enter_own_task()
             await self._host.wait_for_discovery()

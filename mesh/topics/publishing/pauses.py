@@ -35,8 +35,8 @@ class Pauses:
         """Wait until the next check is due, at the latest until a loop time.
 
         Args:
-            pending: what the last check has found. An event ends the pause only if none of it remains, because a check
-                visits all subscribers.
+            pending: the subscribers that the last check has found. An event ends the pause only if none of them
+                remains, because each check visits all subscribers.
         """
         now = self._clock()
         pause = max(self._shortest, min(_PAUSE_SHARE * (now - self._began), _MAX_PAUSE))

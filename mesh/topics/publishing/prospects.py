@@ -40,18 +40,19 @@ _RETRIES_WITHOUT_MAILBOX = 4
 """After this many retries, datagrams probably do not arrive, and a solicitation is worth a connection to the
 mailbox."""
 _MAX_VERSIONS = 20_000
-"""The nodes whose version is remembered. That is far more than a mesh has, and only bounds the memory."""
+"""The maximum number of nodes whose version is remembered. That is far more than a mesh has, and only bounds the
+memory."""
 _MIN_PRUNED = 1000
-"""Up to this many prospects, those of unknown nodes are not searched for and removed. The search visits all of them,
-and so few take little memory."""
+"""The prospects of unknown nodes are removed only once there are more prospects than this. The search visits all of
+them, and so few take little memory."""
 
 
 class _Prospect(Value):
-    """A subscriber without a connection: its lasting patterns, and the topics that it may receive; None for all."""
+    """A subscriber without a connection. `patterns` excludes those of reads, and `permitted` is None for all topics."""
 
     patterns: list[TopicPattern]
     stored: list[TopicPattern]
-    """The patterns of its keepers."""
+    """The patterns of the subscriber's keepers."""
     permitted: Patterns | None
 
     def may_receive(self, topic: bytes) -> bool:
@@ -109,10 +110,11 @@ class Prospects:
         if interest.version < self._versions.get(uuid, 0):
             return None  # Datagrams can be reordered, and old patterns must not replace newer ones.
         if not self._host.knows(uuid):
-            return None  # A solicitation could not reach it later.
+            return None  # A later solicitation could not reach an unknown node.
         self._versions[uuid] = interest.version
         if interest.patterns and self._is_connected(uuid):
-            # Its messages still go to a connection that it may have given up. The solicitation makes it open another.
+            # The node's messages still go to a connection that it may have given up. Solicit it, so that it opens
+            # another.
             return InterestAnswer(interest.version, self._log.now(), is_solicitation=True)
 
         prospect = self._prospect_for(uuid, interest)
@@ -130,14 +132,14 @@ class Prospects:
                 self._retries.stop(uuid)
             self._hold(uuid)
             return self._solicitation_for(uuid)
-        # Snapshots need no later messages, so nothing is held for them.
+        # A read needs no later messages, so no cursor is created for it.
         if session is not None and session.pipe is None and not is_needed:
             session.close_all()
         self._withdraw(uuid)
         return InterestAnswer(interest.version, self._log.now(), is_solicitation=is_needed)
 
     def dismiss_if_needless(self, session: Session, interest: Interest) -> None:
-        """Answer an interest that came on a connection if its subscriber can do without that.
+        """Answer an interest that came on a connection, if the subscriber does not need that connection.
 
         Raises:
             ProtocolError: a pattern is invalid.
@@ -256,13 +258,13 @@ class Prospects:
     # -- solicitations
 
     def _solicit(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
-        """Solicit a node unasked, unless it has a solicitation."""
+        """Solicit a node although it has sent no new interest, unless it is solicited already."""
         if not self._is_solicited(uuid):
             self._hold(uuid, has_permission_changed=has_permission_changed)
             self._host.send_datagram(uuid, self._solicitation_for(uuid).encode())
 
     def _hold(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
-        """Hold a node's messages, and repeat its solicitation. The caller must send that the first time."""
+        """Start collecting a node's messages, and repeating its solicitation. The caller sends the first one."""
         prospect = self._prospects[uuid]
         session = self._session_of(uuid)
         if session.permit(prospect.permitted):
@@ -305,7 +307,7 @@ class Prospects:
     # -- connections and peers
 
     def handle_subscribed(self, session: Session) -> None:
-        """Leave a node to its new connection, on which it has opened all its subscriptions."""
+        """End the solicitation of a node that has connected and opened all its subscriptions."""
         recent = self._content.tombstones.for_late_replica(session.uuid, session.may_receive)
         for tombstone in session.tombstones + recent:
             session.write(tombstone)
@@ -316,7 +318,7 @@ class Prospects:
         self._early_interests.pop(uuid, None)
 
     def handle_entered(self, uuid: UUID) -> None:
-        """Answer an interest that has preceded its node, or ask for patterns that were discarded.
+        """Answer an interest that came before its node entered, or ask a returning node for its patterns.
 
         Raises:
             ProtocolError: a pattern of that interest is invalid.
@@ -327,9 +329,10 @@ class Prospects:
             self.dismiss_if_needless(self._sessions[uuid], interest)
 
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
-        """Release what is held for a node. One that returns gets what the log still has."""
+        """Release the patterns and cursors of a node that has exited. If it returns, it gets what the log still has."""
         self._discard(uuid)
-        # A node that was wrongly declared dead still waits to be solicited. Its version lets `handle_entered` ask it.
+        # Keep the version of a node that was declared dead. If it is alive, it still waits to be solicited, and the
+        # version makes `handle_entered` ask for its patterns.
         if not has_died:
             self._versions.pop(uuid, None)
 

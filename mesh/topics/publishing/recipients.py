@@ -32,7 +32,7 @@ class Recipients:
     """Compares what peers announce with the connections and solicitations of a publisher.
 
     Attributes:
-        subscribers: those with a connection.
+        subscribers: the subscribers that have a connection.
         sessions: the nodes that have cursors or a solicitation, with a connection or without.
         waiting: the nodes whose patterns are known to match nothing here.
     """
@@ -127,7 +127,8 @@ class Recipients:
 
     def expects_listeners(self) -> bool:
         """Return whether a peer, or a node that is about to enter, has yet to connect."""
-        # This is asked after each request, so all peers are examined only when those of the last time are done.
+        # This method is called after each request. To keep that cheap, examine all peers only once those that the last
+        # search found have connected.
         if not self._expected.remains():
             self._expected = self.connecting(filter(self._is_expected, self.peers()))
         return bool(self._expected)
@@ -140,7 +141,8 @@ class Recipients:
         if not self._is_unconnected(uuid, includes_away=True):
             return False
         session = self.sessions.get(uuid)
-        # A node that vanishes before it enters has no exit, and stays solicited for half a minute.
+        # Require a solicited node to be a peer. One that vanishes before it enters has no exit, and would be awaited
+        # for the half minute that it stays solicited.
         is_solicited_peer = session is not None and session.solicited_at > 0 and self._host.is_peer(uuid)
         return is_solicited_peer or self._host.is_subscribing(uuid)
 

@@ -11,8 +11,8 @@ class Receivers(Value):
     Attributes:
         nodes: the UUID of each subscribing node, and the messages that it has missed.
         plain: the number of plain SUB sockets.
-        by_multicast: the number of nodes that get it that way.
-        delay: the nanoseconds that its messages take to reach the slowest subscription; 0 if they are prompt.
+        by_multicast: the number of nodes that get the topic by multicast.
+        delay: the nanoseconds that messages take to reach the slowest subscription; 0 if they are prompt.
     """
 
     nodes: tuple[tuple[bytes, int], ...]

@@ -1,4 +1,4 @@
-"""Waits until subscribers hold this node's last words, and warns of those that do not."""
+"""Waits until subscribers have received this node's last words, and warns of those that have not."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ node may not know its subscribers yet, whereas an older one would wait whenever 
 
 
 class WillConfirmation:
-    """Waits a limited time for each subscriber. One that exceeds it delays no further calls until it has recovered."""
+    """Waits a limited time for each subscriber. After a timeout, that subscriber is skipped until it recovers."""
 
     def __init__(self, socket: PublisherSocket, host: TopicHost) -> None:
         self._socket = socket
@@ -39,10 +39,10 @@ class WillConfirmation:
         """The subscribers that were waited for without success, and that have not connected since."""
         self._warned: set[UUID] = set()
         self._oldest_polls: WeakKeyDictionary[Multiplexer, int] = WeakKeyDictionary()
-        """For each connection, the time of the first poll since all earlier ones were answered."""
+        """For each connection, the timestamp of the oldest poll of this class that may still be unanswered."""
 
     async def wait_for_all(self, topic: str) -> None:
-        """Wait until all subscribers that can be reached hold a topic's last words, and warn of the others."""
+        """Wait until all reachable subscribers have a topic's last words, and warn of the others."""
         await self._wait_for_neighbours()
         sessions = self._recipients.sessions.values()
         nodes = self._connecting(topic) | {one.uuid for one in sessions if _must_confirm(one, topic)}
@@ -55,7 +55,7 @@ class WillConfirmation:
         return set(self._recipients.unconnected(connecting)) if connecting else connecting
 
     async def wait_for(self, nodes: set[UUID], topic: str) -> list[UUID]:
-        """Wait until these nodes hold a topic's last words, and return the connected ones that may lack them."""
+        """Wait until `nodes` have a topic's last words, and return the connected ones that may lack them."""
         polls: dict[Multiplexer, int] = {}
 
         def unconfirmed() -> list[tuple[Session, Multiplexer]]:
@@ -73,7 +73,8 @@ class WillConfirmation:
 
         def is_pending() -> bool:
             for session, multiplexer in unconfirmed():
-                # The last words may come with a subscription that it has yet to open.
+                # Poll only after the node has opened all its subscriptions, because the last words may be sent in
+                # answer to one of those.
                 if (
                     multiplexer not in polls
                     and not session.unopened

@@ -37,7 +37,7 @@ class Wills:
         self._words: dict[str, _Words] = {}
         self._bytes = 0
         self._withdrawn: BoundedTable[str, int] = BoundedTable(MAX_WILLS)
-        """When those of each topic were withdrawn, for subscribers that were away."""
+        """When the last words of each topic were withdrawn, for subscribers that were away."""
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._words)
@@ -46,7 +46,7 @@ class Wills:
         """Set the last words of a topic, and return their frame.
 
         Raises:
-            MessageTooLarge: they are larger than 64 KiB.
+            MessageTooLarge: the last words are larger than 64 KiB.
             OptionError: this node already has last words for 10,000 other topics, or they would exceed 16 MiB in total.
         """
         if len(data) > MAX_WILL_BYTES:
@@ -61,7 +61,8 @@ class Wills:
             limit = MAX_TOTAL_WILL_BYTES >> 20
             raise OptionError("data", f"all last words of a node together can have at most {limit} MiB")
 
-        # Last words must be older than the kept values, which are sent again if this node is wrongly declared dead.
+        # Give the last words a timestamp before the kept values. If this node is wrongly declared dead and returns, it
+        # sends those values again, and they must then be newer.
         time = topic.kept[0].time - 1 if topic.kept else self._log.now()
         will = Will(name, time, encoding, data)
         self._words[name] = _Words(will, always, size)
@@ -85,12 +86,12 @@ class Wills:
         return [words.will for words in self._words.values() if has_failed or words.is_unconditional]
 
     def changes_for(self, pattern: TopicPattern, position: int) -> Iterator[Will]:
-        """Yield the last words that match a pattern, after those that were withdrawn since a position."""
+        """Yield the withdrawals since `position` that match a pattern, and then all matching last words."""
         for name, time in self._withdrawn.items():
             if 0 < position < time and pattern.matches(name.encode()):
                 yield Will(name)
         names = self._words.keys()
-        # The index saves comparing all names, but it lacks evicted topics, whose last words still hold.
+        # The index saves comparing all names, but it lacks evicted topics, whose last words still apply.
         if names and not self._log.has_evicted:
             matching = {topic.name for topic in self._log.index.matching(pattern)}
             found = filter(matching.__contains__, names) if matching else iter(())
