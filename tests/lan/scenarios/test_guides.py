@@ -57,7 +57,7 @@ async def test_a_set_point_outlasts_its_writer(lan, tmp_path):
     assert (await second.run([*get, *PATIENT])).output == "house/target 21\n"
 
     follower = await second.start(in_node(follow + "        print(target)"))
-    assert await follower.readline() == "21"
+    assert await follower.readline() == "21.0"
     writer = await second.run(in_node(write_and_read.replace("21", "22.5"), "print(target)"))
     assert writer.output == "22.5\n"
     await follower.read_until("22.5")
