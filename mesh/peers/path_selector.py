@@ -34,7 +34,7 @@ from .record import PeerRecord
 from .table import PeerTable
 
 _log = get_logger(__name__)
-_HOLD_TIMES = (8.0, 11.0, 11.0, 11.0, 11.0, 11.0, 30.0, 60.0, 120.0)
+_DAMPING_TIMES = (8.0, 11.0, 11.0, 11.0, 11.0, 11.0, 30.0, 60.0, 120.0)
 """Seconds for which a path must work before traffic moves, by how many moves in a row have failed soon afterwards.
 Up to five failures let it move within 15 s, because somebody who tries a cable pulls it a few times."""
 _LASTING = 30.0
@@ -49,7 +49,7 @@ _MAX_GAP = 1.25
 """Seconds without an answer after which a path has to prove itself again. This forgives one lost probe."""
 _POLL_INTERVAL = 2.0
 """Seconds between probes of a silent address, and between checks of a port. It trades idle traffic against the time
-until a new cable is noticed, and is short next to the hold time."""
+until a new cable is noticed, and is short next to the damping time."""
 _ROUTE_INTERVAL = 3.0
 """Seconds between looks at the route to a peer beyond the link, unless that takes a cable already. No event says that
 one peer's route has changed, and each look costs a system call for every such peer."""
@@ -57,7 +57,7 @@ _POLL_TIME = 300.0
 _SLOW_POLL_INTERVAL = 60.0
 """An address that has been silent for this long is probed at this interval. The peer has probably given it up."""
 _PATIENCE = 15.0
-"""Seconds beyond the hold time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`. A
+"""Seconds beyond the damping time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`. A
 firewall probably blocks its port, and two probes a second would otherwise go on for ever."""
 _ESCAPE_TIME = 60.0
 """Seconds for which a path in use counts as losing full packets. If it still does, the next stall shows that."""
@@ -117,8 +117,8 @@ class _History:
         self.worked_at = -inf
 
     @property
-    def hold_time(self) -> float:
-        return _HOLD_TIMES[min(self.failed_moves, len(_HOLD_TIMES) - 1)]
+    def damping_time(self) -> float:
+        return _DAMPING_TIMES[min(self.failed_moves, len(_DAMPING_TIMES) - 1)]
 
     def note_answer(self, now: float) -> None:
         if now > self.worked_at + _FORGET_AFTER:
@@ -276,20 +276,20 @@ class PathSelector:
         cost = self._cost(record, address)
         history = choice.histories[cost]
         history.note_answer(now)
-        held_at = candidate.working_since + history.hold_time
+        damping_ends_at = candidate.working_since + history.damping_time
         is_escaping = choice.is_escaping(now)
-        is_due = now >= held_at or now < record.met_at + _FIRST_CHOICE or is_escaping
+        is_due = now >= damping_ends_at or now < record.met_at + _FIRST_CHOICE or is_escaping
         if not is_due or cost >= choice.cost:
             return
-        # A peer that wants this path may only have a longer hold time.
+        # A peer that wants this path may only have a longer damping time.
         may_agree_later = candidate.is_port_open and candidate.is_wanted(now)
         # A peer that cannot reach this node's port there never agrees. This node's own connections still escape.
-        moves_alone = is_escaping and now >= held_at
+        moves_alone = is_escaping and now >= damping_ends_at
         if candidate.is_port_open and (PathFlag.AGREED in flags or moves_alone):
             moving = PathFlag.MOVING | PathFlag.ESCAPING if is_escaping else PathFlag.MOVING
             self._announcer.send_path_probe(uuid, place, moving, now)
             self._move(record, choice, candidate, now)
-        elif now >= held_at + _PATIENCE and not may_agree_later:
+        elif now >= damping_ends_at + _PATIENCE and not may_agree_later:
             candidate.rests_until = now + _SLOW_POLL_INTERVAL
 
     def probe_failed_path(self, record: PeerRecord, place: Place, now: float) -> None:
@@ -299,7 +299,7 @@ class PathSelector:
             choice.add(place, now).probed_at = -inf
             self.review(record.uuid, now)
 
-    def is_on_hold(self, record: PeerRecord, now: float) -> bool:
+    def is_damped(self, record: PeerRecord, now: float) -> bool:
         """Whether a direct path that has failed answers probes again, but has not done so for long enough."""
         choice = self._choices.get(record.uuid)
         if choice is None or not record.path.has_fallen_back:
@@ -308,7 +308,7 @@ class PathSelector:
         candidate = choice.candidates.get(address)
         if candidate is None or not candidate.is_working(now):
             return False
-        return now < candidate.working_since + choice.histories[self._cost(record, address)].hold_time
+        return now < candidate.working_since + choice.histories[self._cost(record, address)].damping_time
 
     def forget(self, uuid: UUID) -> None:
         """Release what is known of a node that is gone."""

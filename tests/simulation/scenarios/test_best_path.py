@@ -142,7 +142,7 @@ async def test_traffic_returns_to_the_cable(world, seconds, is_noticed):
     cable = lay_cable(world, traffic.members)
     interface = traffic.members[0].host.interfaces[1]
     await asyncio.sleep(40)
-    for _ in range(2):  # The second return has the longer hold time of a path that has failed soon.
+    for _ in range(2):  # The second return has the longer damping time of a path that has failed soon.
         with cut(world, cable):
             if is_noticed:
                 interface.unplug()
