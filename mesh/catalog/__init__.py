@@ -13,4 +13,5 @@ Offers are therefore subject to certificate permissions, and end with their node
 CHECK_INTERVAL = 1.0
 """Seconds between health checks."""
 CHECK_TIMEOUT = 1.5
-"""Seconds after which a health check fails. With both defaults, a frozen server is reported within 2.5 s."""
+"""Seconds after which a health check fails. With this and `CHECK_INTERVAL`, a frozen server is reported within 2.5
+s."""

@@ -50,7 +50,7 @@ def instance_name(name: str, machine: str, port: int | None = None) -> str:
 
 
 def txt_properties(tags: Iterable[str]) -> dict[str, bytes]:
-    """Return tags as TXT properties. They always fit, because all tags of an offer are shorter than one may be."""
+    """Return tags as TXT properties. The tags of an offer total under 255 bytes, so each property fits."""
     values: dict[str, list[str]] = {}
     for tag in tags:
         key, _, value = tag.partition("=")
@@ -86,7 +86,7 @@ class Advertiser:
             await asyncio.wait([self._task])
 
     def warn(self, name: str, problem: str) -> None:
-        """Log why a port is not announced, unless that is already known."""
+        """Log why a port is not announced, unless the same reason was logged last."""
         if problem != self._problem:
             self._problem = problem
             _log.warning("cannot advertise %s: %s", name, problem)
@@ -96,7 +96,8 @@ class Advertiser:
             await run_until_one_ends(self._advertise(listing), self._wait_replaced(listing))
 
     async def _wait_replaced(self, listing: Listing) -> None:
-        """Wait for a change other than of the properties, which need no goodbye."""
+        """Wait until the listing is withdrawn, or changes in more than its properties, which can be updated in
+        place."""
         while self._wanted is not None and replace(self._wanted, properties=listing.properties) == listing:
             await self._changed.wait()
 

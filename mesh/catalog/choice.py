@@ -20,7 +20,7 @@ _ON_LINK, _IN_TUNNEL, _ROUTE_OF_MESH, _ROUTED, _TRANSLATED = range(5)
 """The ranks of addresses, the best first."""
 
 Verdict = Callable[[str], bool | None]
-"""Returns whether an address answers; None until that is known. Asking starts probes of that address."""
+"""Returns whether an address answers; None until that is known. The call starts probes of the address."""
 
 
 class MeshRoute(Value):
@@ -29,15 +29,15 @@ class MeshRoute(Value):
     seen: str = ""
     """The address by which the node is known; empty if other programs cannot use it."""
     port: int = 0
-    """The port of its mailbox, if this node can connect to it."""
+    """The port of the node's mailbox; 0 if this node cannot connect to it."""
     is_heard: bool = False
-    """Whether its packets arrive from that address, and not only through a relay."""
+    """Whether the node's packets arrive from `seen`, and not only through a relay."""
     is_on_link: bool = False
     is_local: bool = False
-    """Whether it runs on this machine."""
+    """Whether the node runs on this machine."""
 
     def is_heard_at(self, host: str) -> bool:
-        """Whether its packets arrive from an address, which then needs no probe."""
+        """Whether the node's packets arrive from `host`, so that this address needs no probe."""
         return self.is_heard and host == self.seen
 
 
@@ -51,7 +51,7 @@ class Choice(Value):
 def choose(
     passing: Sequence[str], details: Details, route: MeshRoute, networks: Networks, answers: Verdict
 ) -> Choice:
-    """Choose among the addresses of a node at which a port is up: the best of each family, and other near ones."""
+    """Choose among a node's addresses at which a port is up: the best of each family, and any on a shared network."""
     if route.is_local:
         return Choice(tuple(passing))
     hosts = details.hosts
@@ -66,7 +66,8 @@ def choose(
         ranks[host] = rank
     is_reached_at_other_address = route.port and route.seen and route.seen not in hosts
     if is_reached_at_other_address and hosts[0] in passing:
-        ranks[route.seen] = _TRANSLATED  # Such as the public address of a machine in a cloud.
+        # The node does not know this address as its own, as with the public address of a machine in a cloud.
+        ranks[route.seen] = _TRANSLATED
     usable: list[str] = []
     spare: list[str] = []
     is_pending = False
@@ -77,7 +78,7 @@ def choose(
         has_better = any(_is_same_family(host, other) for other in usable)
         is_near = ranks[host] <= _IN_TUNNEL
         if has_better and not is_near:
-            continue  # It would not be listed, so it is not probed.
+            continue  # The address would not be listed even if it answered, so it is not probed.
         verdict = answers(host)
         if has_better:
             if verdict:
@@ -119,7 +120,8 @@ def choose_given(host: str, details: Details, route: MeshRoute, answers: Verdict
         networks = (ip_interface(entry).network for entry in (*details.addresses, *details.inner))
         if any(address in network for network in networks):
             return Choice(reason=BEHIND_NAT)
-    # A link-local address of a distant node is some other device here, such as a cloud's metadata service.
+    # A link-local address of a distant node is not probed, because here it leads to some other device, such as a
+    # cloud's metadata service.
     may_be_probed = route.is_on_link or not address.is_link_local
     if may_be_probed:
         verdict = answers(host)
@@ -145,7 +147,8 @@ def _rank(host: str, details: Details, route: MeshRoute, networks: Networks) -> 
     is_heard = route.is_heard_at(host)
     if not is_heard and _may_lead_elsewhere(host, details, route, networks):
         return None
-    # Behind a firewall, a probe cannot ask who answers, and the node's home network may only look like this one.
+    # An address in one of this machine's networks counts as near only with evidence. A node behind a firewall cannot be
+    # asked who it is, and its home network may merely use the same address range.
     is_known_to_be_near = is_heard or route.port or route.is_on_link
     if own is not None and is_known_to_be_near:
         return _IN_TUNNEL if own.is_tunnel else _ON_LINK
@@ -156,15 +159,16 @@ def _may_lead_elsewhere(host: str, details: Details, route: MeshRoute, networks:
     """Whether an address that a node states may mean another machine here."""
     is_inner = details.hosts.index(host) >= len(details.addresses)
     if is_inner:
-        return True  # Its network exists only inside the node's machine.
+        return True  # The address is in a network that exists only inside the node's machine.
     if is_loopback(host) or networks.has(host):
-        return True  # It leads to this machine.
+        return True  # Here, the address leads to this machine.
     own = networks.containing(host)
     if own is None:
         return ip_address(host).is_link_local
     if not own.is_inner:
         return False
-    # Every Docker host has such a network, so the node must be known to live in this one.
+    # The address is in a container network of this machine. Every Docker host uses the same ranges, so the address is
+    # safe only if the node is heard from that very network.
     if not (route.is_heard and route.seen):
         return True
     home = networks.containing(route.seen)

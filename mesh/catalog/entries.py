@@ -22,7 +22,8 @@ from .paths import Paths
 
 _INTERNAL_GROUPS = ("$covey/", SEALED_GROUP_PREFIX)
 _MAX_PROBED_PORTS = 6 if CONNECTS_UNNOTICED else 2
-"""Maximum offered ports that a probe of one address tries; fewer on systems where their programs notice it."""
+"""Maximum number of offered ports that a probe of one address tries. It is lower on systems where the listening
+programs notice a probe."""
 _MAX_MACHINE_ID = 32
 """Characters that are kept of the id that a node states for its machine."""
 _NO_DETAILS = wire.PortDetails()
@@ -63,7 +64,7 @@ def tags_of(peer: Peer, permissions: Permissions) -> tuple[str, ...]:
 
 
 class NodeEntries:
-    """The source of one node's entries.
+    """Derives the catalog's entries for one node, and remembers which of its addresses have worked.
 
     Attributes:
         route: how the mesh reached the node at the last update.
@@ -80,9 +81,9 @@ class NodeEntries:
         self._once_used: set[str] = set()
         """Addresses that have worked. If they stop answering, their ports are down, not hidden."""
         self._listed_at: dict[tuple[str, str, int], str] = {}
-        """The address of each port that had one at the last update."""
+        """For each port, the address under which it was listed at the last update."""
         self._addresses_when_usable: tuple[str, ...] = ()
-        """The addresses that the node stated when one of its own was last usable."""
+        """The node's stated addresses at the last update in which this machine could use one of them."""
 
     def read_details(self, text: str) -> None:
         """Set `details` from their encoded form."""
@@ -103,7 +104,7 @@ class NodeEntries:
         for service in peer.services:
             offered = _decode(service)
             if offered is None:
-                continue  # It is not an offered port.
+                continue  # The service is not an offered port.
             if permissions.allow(Action.OFFER, service):
                 offers.append((service, offered))
         if HEADER_HOST in peer.headers:
@@ -117,7 +118,7 @@ class NodeEntries:
         used = set[str]()
         listed_at = {}
         for offered, extra, hosts, choice in self._choose_all(peer, offers, networks):
-            # The state is first what the node says about its port.
+            # Start with the state that the node reports. Reachability from this machine may change it below.
             state: State
             if extra.failed:
                 state = "lost"
@@ -134,7 +135,8 @@ class NodeEntries:
                 # The machine stays up, because whoever works on it needs its name in DNS and in Ansible.
                 reason = wire.maintenance_text(self.maintenance)
 
-            # Without a usable address, the port is hidden, unless one has worked before or could not be tested.
+            # Without a usable address, the port is hidden. If an address has worked before or could not be tested, the
+            # port stays listed as down.
             key = offered.name, offered.address, offered.port
             addresses = choice.addresses
             if addresses and self.details is not None and not offered.address:
@@ -143,7 +145,7 @@ class NodeEntries:
                 addresses = tuple(host for host in hosts if host in self._once_used)[:1]
                 lost = () if addresses else self._lost_address(key)
                 addresses = addresses or lost
-                # Behind a firewall, only a port that is up can show that its address works.
+                # If a firewall blocks the mailbox, only a port that is up can be probed.
                 can_be_probed = offered.is_up or self.route.port
                 is_conclusive = can_be_probed or choice.reason == BEHIND_NAT
                 if is_conclusive and not addresses:
@@ -191,7 +193,8 @@ class NodeEntries:
 
     def _why_lost(self, former: str, choice: Choice) -> str:
         """Return why a port is down whose last address is not among those that its node states."""
-        # A machine in a cloud never had its public address, and queries wait while the reason is `CHECKING`.
+        # Report a lost address only if the node once stated it; a machine in a cloud never had its public address. Keep
+        # the reason `CHECKING`, because queries wait while they see it.
         was_stated = any(address.startswith(f"{former}/") for address in self._addresses_when_usable)
         if was_stated and choice.reason != CHECKING:
             return f"its machine no longer has {former}"
@@ -223,7 +226,8 @@ class NodeEntries:
             for place, group in by_place.items():
                 if host in places[place]:
                     ports.update(offered.port for offered, _ in group if offered.is_up and offered.port)
-            mailbox_port = 0 if is_given else route.port  # A given address may belong to another device.
+            # An address that the user gave may belong to another device, so the node's mailbox is not probed there.
+            mailbox_port = 0 if is_given else route.port
             probed_ports = sorted(ports)[:_MAX_PROBED_PORTS]
             was_in_use = host == self._heard_at and host in hosts
             return self._paths.answers(peer.uuid, host, mailbox_port, probed_ports, was_in_use=was_in_use)

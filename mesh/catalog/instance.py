@@ -22,24 +22,24 @@ class Instance(Value):
     name: str
     """The name under which the port is offered; empty for a machine."""
     machine: str
-    """As a DNS label: the host name for `covey agent` and `covey offer`, and otherwise the node's name. With an
-    authority, it is the name in the certificate."""
+    """The machine's name as a DNS label: the host name for `covey agent` and `covey offer`, and otherwise the node's
+    name. With an authority, it is the name in the certificate."""
     address: str
     """The IP address that programs on this machine should use."""
     port: int
-    """0 for a machine."""
+    """The port number; 0 for a machine."""
     state: State
     """"up": its check passes. "silent": it was up, but its node is evasive. "maintenance": its agent has withdrawn it
     on purpose. "down": its check fails, or its address no longer answers. "hidden": this machine cannot reach it.
     "lost": its node vanished, or its program crashed, within the last 10 minutes."""
     tags: tuple[str, ...]
-    """Its own tags and those of its node and its machine's agent, sorted."""
+    """The port's own tags and those of its node and its machine's agent, sorted."""
     node: UUID
     """The offering node."""
     addresses: tuple[str, ...] = ()
-    """All its addresses that this machine can use, IPv4 and IPv6, beginning with `address`."""
+    """All addresses of the instance that this machine can use, IPv4 and IPv6, beginning with `address`."""
     reason: str = ""
-    """Why it is in maintenance, down, hidden or lost."""
+    """Why the instance is in maintenance, down, hidden or lost."""
     machine_id: str = ""
     """Tells machines of the same name apart, until they reboot."""
 

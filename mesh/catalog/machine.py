@@ -29,10 +29,11 @@ from ..services.dispatcher import ServiceDispatcher
 from . import wire
 
 _POLL_INTERVAL = 1.0
-"""Seconds between checks of the host name and of the seeds' view, whose changes cause no events. Both are cheap to
-read, and the catalog shows a change this much later."""
+"""Seconds between checks of the host name, and of the address at which the seeds see this node. Changes of these cause
+no events, so the catalog shows them up to this much later."""
 _RESCAN_INTERVAL = 30.0
-"""Seconds between scans without a notification, which find changes of forwarding and of the preferred route."""
+"""Seconds between scans of the interfaces when the system reports no change. These scans find changes of IP forwarding
+and of the preferred route."""
 
 
 class LocalAddress(Value):
@@ -43,9 +44,9 @@ class LocalAddress(Value):
     interface: str = ""
     is_tunnel: bool = False
     is_inner: bool = False
-    """Whether its network is private to this machine, such as a bridge for containers."""
+    """Whether the address's network is private to this machine, such as a bridge for containers."""
     is_stated: bool = True
-    """Whether the node offers ports there."""
+    """Whether the node announces this address for its ports."""
 
     def __str__(self) -> str:
         return f"{self.host}/{self.network.prefixlen}"
@@ -104,7 +105,8 @@ def _host_name() -> str:
 
 
 first_host_name = cache(_host_name)
-"""Returns the host name as this process first saw it. A node that names its machine so follows later changes."""
+"""Returns the host name as this process first saw it. A node that announces this name also announces later changes of
+the host name."""
 
 
 class OwnMachine:
@@ -161,7 +163,7 @@ class OwnMachine:
 
     @property
     def lan_hosts(self) -> list[str]:
-        """Those of `hosts` that are neither in a tunnel nor on a bridge for containers."""
+        """The entries of `hosts` that are neither in a tunnel nor on a bridge for containers."""
         return [own.host for own in self._stated if not (own.is_inner or own.is_tunnel)]
 
     @property
@@ -172,7 +174,7 @@ class OwnMachine:
 
     @property
     def details(self) -> wire.Details:
-        """What this node states."""
+        """The description of this machine and its ports that the node announces."""
         return wire.Details(
             self._name,
             self._id,

@@ -183,7 +183,7 @@ class Offer:
 
     is_healthy: bool
     problem: str
-    _was_entered = True  # `__del__` runs even if `__init__` raised.
+    _was_entered = True  # This class-level default keeps `__del__` quiet if `__init__` has raised.
 
     def __init__(self, offers: OwnOffers, settings: OfferSettings) -> None:
         self.is_healthy = False
@@ -242,7 +242,7 @@ class Offer:
             return
         has_new_check = (settings.check, settings.check_timeout) != (former.check, former.check_timeout)
         if has_new_check:
-            self._start_checks()  # The former check may hang until its timeout.
+            self._start_checks()  # Restart the checks now, because the former check may hang until its timeout.
         self._announce()
         if settings.advertise != former.advertise:
             self._offers.update_listings(settings.name)
@@ -282,7 +282,9 @@ class Offer:
                 self._conclude("its first check is still running")
             twin = active.get((settings.name, "", settings.port))
             if settings.address and twin and twin._is_running:
-                twin._announced = ()  # Its service may have the name that this one needs.
+                # `twin` offers the same port without an address. Announce it again first, because its service may have
+                # the name that this offer needs.
+                twin._announced = ()
                 twin._announce()
             self._announce()
         except BaseException:
@@ -380,7 +382,7 @@ class Offer:
                 self._reported_tags = self._tags_in(output)
             except CheckFailed as failure:
                 failures = dict.fromkeys(hosts, failure)
-        # The machine's addresses may have changed meanwhile.
+        # Drop the state of addresses that the machine has lost during the check, and add the new ones.
         self._health = {host: self._health.get(host) or _Health() for host in self._hosts}
         for host in self._health.keys() & hosts:
             self._health[host].record(failures.get(host), self._settings)
@@ -409,7 +411,8 @@ class Offer:
         if problem == self._reported_problem:
             return
         is_new_state = was_healthy != self.is_healthy or self._has_failed
-        # A program may print something new each time, such as the time of day.
+        # A new reason in the same state is rate-limited, because a check program may print something new each time,
+        # such as the time of day.
         may_report = is_new_state or self._new_reasons.take(time.monotonic())
         if may_report:
             self._reported_problem = problem
@@ -420,7 +423,7 @@ class Offer:
     def _addresses_changed(self) -> None:
         """Stop announcing lost addresses. New ones are announced once their check has passed."""
         hosts = self._hosts
-        # Loopback only stands in while the machine has no other address.
+        # The loopback address is offered only while the machine has no other, so its removal is not reported as a loss.
         lost = [host for host in self._passing if host not in hosts and not wire.is_loopback(host)]
         self._health = {host: self._health.get(host) or _Health() for host in hosts}
         if self._settings.check == "none":
@@ -532,7 +535,7 @@ class _Health:
 
     @property
     def is_down(self) -> bool:
-        """Whether it has been checked, and is not up."""
+        """Whether the port has been checked at this address, and is not up."""
         return self._was_checked and not self.is_up
 
     def record(self, failure: CheckFailed | None, settings: OfferSettings) -> None:
@@ -550,16 +553,18 @@ class _Health:
             self._streak = 0
 
     def _threshold(self, failure: CheckFailed | None, settings: OfferSettings) -> int:
-        """Return how many consecutive results a change of state needs, if this is the last of them."""
+        """Return how many results in a row must agree to change the state, given the latest result."""
         if not self._was_checked:
             return 1
         if failure is None:
             return settings.check_successes or (_THRESHOLD if self._was_up else 1)
         if settings.check == "listens" and settings.check_failures:
-            return settings.check_failures  # A closed port is all that this check can find.
+            # A closed port is the only failure that "listens" can find, so `check_failures` must apply to it.
+            return settings.check_failures
         if failure.is_conclusive:
             return 1
-        # By default, waiting for a second timeout would keep a frozen server in DNS for too long.
+        # By default, one timeout is enough, because waiting for a second would keep a frozen server in DNS for too
+        # long.
         return settings.check_failures or (1 if failure.is_timeout else _THRESHOLD)
 
 

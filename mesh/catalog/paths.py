@@ -28,20 +28,22 @@ answers sooner, whereas a filtered one would delay the query by the whole timeou
 _INTERVAL = 5.0
 """Seconds between probes. Each costs a connection, and an address that has failed is offered for up to this long."""
 _MAX_INTERVAL = 60.0
-"""The same for addresses that have never answered, and for offered ports on systems where their programs notice a
-probe."""
+"""Maximum seconds between probes of an address that has never answered, or of an offered port on a system where the
+listening program notices each probe."""
 _MAX_DOUBLINGS = 8
-"""Caps the exponent of the delay for an address that does not answer. The delay also stops at its interval."""
+"""Caps the exponent of the delay for an address that does not answer. The delay itself is also limited by the probing
+interval."""
 _MAX_RATE = 5.0
 """Repeated probes per second; with more addresses, the interval grows. The idle traffic thus stays constant in a large
 mesh."""
 _MAX_CONCURRENT = 64
-"""The probes that run at once. Each takes a file descriptor, of which a process may have only 256 on macOS."""
+"""Maximum number of probes that run at once. Each takes a file descriptor, of which a process may have only 256 on
+macOS."""
 _BUDGET = (2.0, 32.0)
 """Rate per second and burst of the probes for one node, however often it changes what it announces. A member could
 otherwise make all nodes connect to addresses of its choice without a limit."""
 _MAX_BUDGETS = 4096
-"""The nodes whose budget is remembered. It only bounds the memory."""
+"""Maximum number of nodes whose probing budget is remembered, which bounds the memory."""
 
 
 @dataclass(eq=False, slots=True)
@@ -139,7 +141,8 @@ class Paths:
         now = self._loop.time()
         budget = self._budgets.get(node) or TokenBucket(*_BUDGET)
         self._budgets[node] = budget
-        path.due = min(path.due, now)  # Without budget, it stays due.
+        # If the budget is used up, the path stays due, and `repeat` tries again.
+        path.due = min(path.due, now)
         if budget.take(now):
             path.task = self._tasks.create_task(self._probe(node, host, path), name="a probe of an address")
         return path.task is not None
@@ -191,7 +194,8 @@ async def _answering_port(node: UUID, host: str, path: _Path) -> int:
 
     is_open = await _connect(host, path.mailbox) if path.mailbox else None
     if is_open is not None:
-        # Another machine here may have the same IPv4 address. A node with chosen interfaces has no IPv6 mailbox.
+        # Check who answers, because another machine here may have the same IPv4 address. A refused connection means
+        # another machine too, except with IPv6, where a node with chosen interfaces has no mailbox.
         endpoint = f"tcp://{TcpAddress(host, path.mailbox)}"
         if is_open:
             is_other = await has_other_owner(endpoint, node, _TIMEOUT)
@@ -212,7 +216,7 @@ async def _answering_port(node: UUID, host: str, path: _Path) -> int:
     finally:
         for attempt in attempts:
             if not attempt.cancel():
-                attempt.exception()  # Otherwise asyncio would log it.
+                attempt.exception()  # Retrieve the exception of a finished attempt, or asyncio would log it.
 
 
 async def _connect(host: str, port: int) -> bool | None:

@@ -43,16 +43,17 @@ class OfferedPort(Value):
 
 
 class PortDetails(Value, omit_defaults=True):
-    """What the name of a port's service does not say."""
+    """The facts about an offered port that the name of its service does not include."""
 
     at: int = 0
-    """Where its check passes, or last passed: bit N stands for `Details.hosts[N]`. 0 leaves it to the service."""
+    """The addresses at which the check passes, or last passed: bit N stands for `Details.hosts[N]`. 0 means the address
+    in the service's name, or else all addresses."""
     why: str = ""
-    """Why it is down."""
+    """Why the port is down."""
     failed: bool = False
-    """Whether its node is about to leave because the port's program has failed."""
+    """Whether the node is about to leave because the port's program has failed."""
     maintenance: bool = False
-    """Whether it is announced as down because its node is in maintenance."""
+    """Whether the port is announced as down because its node is in maintenance."""
 
 
 class Details(Value, omit_defaults=True):
@@ -60,15 +61,15 @@ class Details(Value, omit_defaults=True):
 
     host: str
     id: str
-    """The same for all nodes of a machine or container."""
+    """An id that is the same for all nodes of a machine or container."""
     addresses: tuple[str, ...] = ()
-    """`ADDRESS/PREFIX`, the best first."""
+    """The machine's addresses as `ADDRESS/PREFIX`, the best first."""
     inner: tuple[str, ...] = ()
-    """Its addresses on bridges for containers and virtual machines, which other machines may have too."""
+    """The machine's addresses on bridges for containers and virtual machines, which other machines may have too."""
     direct: bool = False
-    """Whether all its seeds see it at one of these addresses, and so without NAT."""
+    """Whether all seeds see the node at one of these addresses, and so without NAT."""
     ports: dict[str, PortDetails] = msgspec.field(default_factory=dict)
-    """By `port_key`."""
+    """The details of the node's ports, by `port_key`."""
     maintenance: str = ""
     """Why the node is in maintenance; empty if it is not."""
 
@@ -130,7 +131,7 @@ def host_address(text: str) -> str:
         return ""
     address = getattr(address, "ipv4_mapped", None) or address
     if address.is_unspecified or address.is_multicast:
-        return ""  # It does not name one host.
+        return ""  # Such an address does not name one host.
     if address.version == 6:
         needs_zone = address.is_link_local or "%" in text
         if needs_zone:

@@ -26,7 +26,7 @@ V = TypeVar("V")
 
 
 class InvalidRequest(InvalidValue):
-    """The request is to blame, and not a value that the handler has read elsewhere."""
+    """Raised if a call's request cannot be read, as opposed to some other value that the handler decodes."""
 
 
 class CallState(msgspec.Struct, gc=False):
@@ -35,9 +35,9 @@ class CallState(msgspec.Struct, gc=False):
     The moment at which the caller's timeout passes is known only to within a round trip.
 
     Attributes:
-        deadline: the earliest time at which it may pass.
-        expires_at: the time at which it has certainly passed.
-        properties: encoded.
+        deadline: the earliest time at which the timeout may pass.
+        expires_at: the time at which the timeout has certainly passed.
+        properties: the caller's properties, still encoded.
     """
 
     deadline: float = inf
@@ -60,9 +60,10 @@ class Call(Value, Generic[T_co], dict=True):
     encoding: int = 0
     """The format of `data` (`Encoding`)."""
     _state: ClassVar[CallState] = CallState()
-    """A call that runs has its own. It is not a field, because it changes, and takes no part in comparisons."""
+    """A placeholder, which each running call overrides with its own state. The state is not a field, because it changes
+    and must not affect comparisons."""
     _value: ClassVar[Any] = msgspec.UNSET
-    """A call of a service with `type=` has its own: the converted request."""
+    """The converted request, set on each call of a service that has `type=`."""
 
     @property
     def properties(self) -> Mapping[str, str]:
@@ -82,7 +83,9 @@ class Call(Value, Generic[T_co], dict=True):
     def cancelled(self) -> bool:
         """Whether nobody waits for the answer any more. A handler in a thread can check it to stop early."""
         state = self._state
-        if boot_time() >= state.expires_at:  # The handler may be blocking the event loop, and so its timer.
+        # Check the clock, because a handler that blocks the event loop also delays the timer that would cancel the
+        # call.
+        if boot_time() >= state.expires_at:
             state.is_cancelled = True
         return state.is_cancelled
 

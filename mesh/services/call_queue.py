@@ -21,7 +21,7 @@ from .tags import NO_TAGS, Tags
 
 _MADE_AT = attrgetter("made_at")
 _ANSWERING_TIME = 3
-"""A provider counts as answering for this many timeouts after its latest answer."""
+"""A provider counts as responsive until this many times a call's timeout have passed since its latest answer."""
 
 
 class AwaitedCall(OpenCall):
@@ -44,11 +44,11 @@ class AwaitedCall(OpenCall):
     outcome: Answer | Exception | None = None
 
     def handle_start(self) -> None:
-        """Note the end of its wait."""
+        """Record when the provider started the call."""
         self.started_at = self.waiter.get_loop().time()
 
     def resolve(self, outcome: Answer | Exception) -> bool:
-        """Wake the task."""
+        """Store the outcome and wake the waiting task; return False if the task no longer waits."""
         if self.waiter.done():
             return False
         self.outcome = outcome
@@ -65,7 +65,10 @@ class AwaitedCall(OpenCall):
 
 
 class CallQueue:
-    """The backlog of `Node.call` and `Node.stream`, oldest first. It closes when it has no provider left."""
+    """The calls of `Node.call` and `Node.stream` that wait to be sent, oldest first.
+
+    The queue closes when its service has no provider left.
+    """
 
     may_overfill = True
 
@@ -88,7 +91,7 @@ class CallQueue:
         return len(self._calls)
 
     def submit(self, call: AwaitedCall, now: float) -> None:
-        """Send a call as soon as a provider can take it. It must later be passed to `end`."""
+        """Send a call as soon as a provider can take it. The call must later be passed to `end`."""
         scheduler = self.scheduler
         if scheduler.direct is not None and not (self._calls or self._congested):
             scheduler.assign(call, scheduler.direct, now)
@@ -96,7 +99,8 @@ class CallQueue:
             return
         if not (self._calls or scheduler.waiting):
             self.longest_timeout = 0.0
-        # Whole seconds keep calls with equal timeouts from renewing the reservations for a rounding error.
+        # The timeout is rounded to whole seconds, because any increase of `longest_timeout` renews all reservations,
+        # even one that is only a rounding error.
         timeout = round(min(call.deadline - now, MAX_TIMEOUT))
         self.longest_timeout = max(self.longest_timeout, timeout)
         if not self._calls and scheduler.send_at_once(call, now, self._send):
@@ -118,13 +122,13 @@ class CallQueue:
             if self._calls or (call.has_choice and self.scheduler.waiting):
                 self.scheduler.wake()
         elif call.is_queued:
-            # A search from the start would make it quadratic to cancel all calls in random order.
+            # The search starts by bisection, because a linear one would make cancelling all calls take quadratic time.
             first_of_its_age = bisect_left(self._calls, call.made_at, key=_MADE_AT)
             del self._calls[self._calls.index(call, first_of_its_age)]
             self.scheduler.wake()
 
     def _note_result(self, call: AwaitedCall) -> None:
-        """Count how a call has ended, if that says something about its provider's handler."""
+        """Report a call's outcome to the scheduler, if it shows whether the provider's handler works."""
         outcome = call.outcome
         if isinstance(outcome, Answer):
             self.scheduler.note_result(call.candidate, None)
@@ -168,7 +172,9 @@ class CallQueue:
             self._take().resolve(TimeoutError())
 
     def _refuse_excess(self, limit: int, now: float) -> None:
-        """Refuse the calls for which the providers' own queues would have no room. A burst gets a moment to clear."""
+        """Refuse the newest calls beyond `limit`, once they have waited for `REVIEW_INTERVAL` so that a burst can
+        clear.
+        """
         calls = self._calls
         while len(calls) > limit and calls[limit].made_at + REVIEW_INTERVAL <= now:
             call = calls.pop()
@@ -192,7 +198,10 @@ class CallQueue:
 
 
 def _is_excused(call: AwaitedCall) -> bool:
-    """Whether a call's wait explains its timeout. A provider that answers nothing may hang, however late calls are."""
+    """Whether a call timed out because it waited for a slot, so that its provider is not to blame.
+
+    A late start is no excuse for a provider that has answered nothing recently, because its handler may hang.
+    """
     if call.is_waiting:
         return True
     assert call.candidate is not None

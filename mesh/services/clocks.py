@@ -11,7 +11,8 @@ from math import inf
 _SLOWEST_RATE = 0.9999
 """The provider's clock is assumed to run at this fraction of the caller's speed, which covers drifting crystals."""
 _MAX_AGE = 500
-"""A reading is too old for a call after this many of its timeouts, when the assumed drift would take 5% of one."""
+"""A reading is too old for a call once its age exceeds this multiple of the call's timeout. The assumed drift would
+then use up 5% of the timeout."""
 
 
 class ProviderClock:

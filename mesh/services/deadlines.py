@@ -11,7 +11,7 @@ from covey.util.timers import EarliestTimer
 
 T = TypeVar("T")
 _SCAN_PAUSE = 1e-6
-"""Seconds between scans for each item, so that scanning never takes more than a fraction of the time."""
+"""Minimum seconds between two scans, per watched item, so that scanning takes only a fraction of the CPU time."""
 
 
 class Deadlines(Generic[T]):

@@ -22,7 +22,8 @@ _log = get_logger(__name__)
 def with_request_type(handler: Any, kind: Any) -> Handler:
     """Return a handler that converts each request to a type before it runs `handler`.
 
-    It is the same kind of function, so the type's validators run in the thread or event loop of the handler's own code.
+    The wrapper is the same kind of function as `handler` (plain, async or generator), so the type's validators run in
+    the thread or event loop of the handler's own code.
     """
 
     def converted(call: Call) -> Call:
@@ -82,7 +83,7 @@ def check_annotation(service: str, handler: Handler, kind: Any) -> None:
 
 
 def _contradicts(given: Any, expected: list[Any]) -> bool:
-    """Return whether a value of one type is certainly none of some others."""
+    """Return whether a value of the type `given` certainly has none of the `expected` types."""
     given = origin_of(given)
     classes = [origin_of(member) for member in expected]
     if not all(map(_is_nominal, [given, *classes])):

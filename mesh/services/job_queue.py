@@ -45,7 +45,7 @@ class JobQueue:
             self._others.appendleft(job)
 
     def source_for(self, worker: Worker) -> deque[Job] | None:
-        """Return the jobs of which the first may run beside those of a worker; None if there is no such job."""
+        """Return the queue whose first job may run next to a worker's current jobs; None if there is no such job."""
         if self._last_tries and not any(attempt.job.losses for attempt in worker.running):
             return self._last_tries
         if not self._others:

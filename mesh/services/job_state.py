@@ -50,7 +50,7 @@ class Attempt(OpenCall):
 
     @property
     def awaits_start(self) -> bool:
-        """Whether its worker reports the start of the handler, and has not done so yet."""
+        """Whether the worker is due to report the start of the handler, and has not done so yet."""
         return self.is_tracked and self.timer is None
 
     def handle_start(self) -> None:
@@ -80,7 +80,7 @@ class Worker(Candidate):
         self.has_warned_of_silence = False
 
     def measure_silence(self, now: float) -> float:
-        """Return the seconds since the check that found it silent; 0 if it is not."""
+        """Return the seconds since the first check that found the worker silent; 0 if it is not silent."""
         if not (self.is_evasive and self.was_evasive):
             self.alive_at = now
         self.was_evasive = self.is_evasive

@@ -20,7 +20,7 @@ ItemHandler: TypeAlias = "Callable[[OpenCall, Items], None]"
 
 
 class NotStarted(Exception):
-    """The provider did not run its handler; `error` is None if it has no such service."""
+    """Raised if a provider did not run its handler; `error` is None if the provider has no such service."""
 
     def __init__(self, error: CallFailed | None) -> None:
         super().__init__()
@@ -28,14 +28,14 @@ class NotStarted(Exception):
 
 
 class Returned(NotStarted):
-    """The call is back without having been refused, so the same provider may get it again."""
+    """The provider has handed a call back without refusing it, so the call may go to the same provider again."""
 
 
 class OpenCall(msgspec.Struct, eq=False, kw_only=True):
-    """A call until `Caller.end`. A `Struct` is much cheaper to create than an ordinary object.
+    """The caller's record of a call, until `Caller.end`. A `Struct` is much cheaper to create than a plain object.
 
     Attributes:
-        properties: encoded.
+        properties: the caller's properties, already encoded.
         on_items: None unless it is a stream.
         peer: its provider, once it has been sent.
         number: 0 until it is sent.
@@ -131,12 +131,12 @@ class Candidate:
 
     @property
     def is_asked(self) -> bool:
-        """Whether it has a reservation, or has answered one with a grant that has yet to be used."""
+        """Whether the provider has an open reservation, or has sent a grant that is still unused."""
         return bool(self.reservation or self.granted)
 
     @property
     def spare_capacity(self) -> int:
-        """The calls that it could take if it had no other callers."""
+        """The number of further calls that the provider could take if it had no other callers."""
         return max(0, self.capacity - len(self.running))
 
 

@@ -9,19 +9,21 @@ from __future__ import annotations
 from collections import deque
 
 _RECENT_CALLS = 16
-"""The calls whose durations predict the next one, besides one for each slot. With more, a handler that has become
-slower would be misjudged for long."""
+"""The number of recent calls whose durations predict the next one; one more is added for each slot. With a longer
+history, a handler that has become slower would be misjudged for a long time."""
 _MAX_SLOTS = 500
-"""Further slots add no durations, because each late call reads them all."""
+"""Limits the durations that are remembered for slots, because each late call sorts them all."""
 _LATE_SHARE = 0.25
 """A call that has waited for this share of its timeout starts *late*: the wait may be why it times out."""
 _SIMILAR_LENGTH = 2.0
 """Calls of up to this many times the median duration count as similar. Requiring the time for longer ones would
 skip short calls that could have finished."""
 _MARGIN = 1.25
-"""Allows for the way back of an answer. A provider does not see whether that has arrived in time."""
+"""A factor on the expected duration that leaves time for the answer to travel. The provider cannot see whether an
+answer arrived in time."""
 _LASTING_SKIPS = 8
-"""The skips that show a lasting overload. One timeout of a late call does too."""
+"""The number of skipped calls from which an overload counts as lasting. One timeout of a late call has the same
+effect."""
 
 
 def is_late(time_left: float, timeout: float) -> bool:
@@ -30,11 +32,11 @@ def is_late(time_left: float, timeout: float) -> bool:
 
 
 class OverloadGuard:
-    """The recent durations of one service's calls, in seconds.
+    """Predicts from the recent durations of a service's calls whether a late call can still finish.
 
-    Normally, it skips only a call that has waited for most of its timeout, and lacks the time for the shortest recent
-    answer. If durations vary, the calls that just pass that test still time out. Under lasting overload, the guard is
-    therefore *strict*: a late call needs the time for the longest recent call of similar length, and a margin.
+    Normally, the guard skips only a call that has waited for most of its timeout, and lacks the time for the shortest
+    recent answer. If durations vary, the calls that just pass that test still time out. Under lasting overload, the
+    guard is therefore *strict*: a late call needs the time for the longest recent call of similar length, and a margin.
 
     Attributes:
         skips: the calls that were skipped since the service last kept up.
@@ -42,12 +44,13 @@ class OverloadGuard:
 
     def __init__(self, slots: int) -> None:
         self._recent: deque[tuple[float, bool]] = deque()
-        """The duration of each call, and whether it was answered. One that timed out would have taken longer."""
+        """The duration of each call, and whether it was answered. A call that timed out would have taken longer."""
         self.skips = 0
         self.set_slots(slots)
 
     def set_slots(self, slots: int) -> None:
-        """Remember more calls than run at once, or one stall of a database would make all recent answers slow."""
+        """Size the history above the number of slots, so that one stall of a database cannot fill it with slow
+        calls."""
         self._slots = min(slots, _MAX_SLOTS)
         self._recent = deque(self._recent, maxlen=_RECENT_CALLS + self._slots)
 
@@ -69,15 +72,16 @@ class OverloadGuard:
         self.skips = 0
 
     def is_hopeless(self, time_left: float, timeout: float) -> bool:
-        """Whether a late call should leave its slot to others."""
+        """Whether a late call is unlikely to finish in `time_left` seconds, and should leave its slot to others."""
         if len(self._recent) <= self._slots:
-            return False  # The first calls may all have waited for the handler to load something.
+            # There are too few samples: the first calls may all have waited for the handler to load something.
+            return False
         answers = sorted(duration for duration, is_answered in self._recent if is_answered)
         if self.skips < _LASTING_SKIPS:
             return time_left < min([timeout / 2, *answers[:1]])
         longest = max(duration for duration, _ in self._recent)
         if not answers:
             return time_left < _SIMILAR_LENGTH * longest  # No recent call has had enough time.
-        # A few quick answers, such as cache hits, say nothing about the others.
+        # Use the median, because a few quick answers, such as cache hits, say nothing about the other calls.
         median = answers[len(answers) // 2]
         return time_left < min(_MARGIN * longest, _SIMILAR_LENGTH * median)

@@ -26,7 +26,8 @@ from .messages import Piece
 _MAX_PIECE_SIZE = 512 << 10
 _PIECES_PER_WINDOW = 4
 _FAST_ROUND_TRIP = 0.02
-"""After a round trip of more seconds than this, the window needs the acknowledgements of small pieces to adapt."""
+"""If a round trip takes at least this many seconds, messages are always cut into pieces, because the window adapts only
+through their acknowledgements."""
 _MAX_UNFINISHED = 2 * MAX_FRAME_SIZE
 """Bytes of incomplete messages that a receiver holds for one peer."""
 _OVERHEAD = 1024
@@ -62,7 +63,8 @@ class _Transfer:
 class Splitter:
     """Cuts the messages for one peer into pieces.
 
-    The oldest message and the smallest one take turns. If all took turns, equal messages would all finish last.
+    The oldest message and the smallest one take turns. If all messages took turns, those of equal size would all finish
+    last.
 
     Attributes:
         lanes: the unsent messages; the lane whose first message has waited longest comes first.
@@ -76,7 +78,7 @@ class Splitter:
         self._by_size: list[_Transfer] = []
         """The first message of each lane."""
         self._unfinished = 0
-        """What the messages that have been sent in part will count at the receiver."""
+        """The bytes that the partly sent messages will occupy at the receiver, which `_MAX_UNFINISHED` limits."""
         self._bypassed = 0
         """Bytes that were sent whole since the last piece, whose acknowledgement will cover them."""
         self._serial = 0
@@ -137,7 +139,8 @@ class Splitter:
             head = transfer.head  # The head travels with the last piece, and marks it as the last.
             self._finish(transfer)
         self._serial += 1
-        if not window.in_flight:  # The peer may be on another connection by now.
+        # After an idle time, the peer may be on another connection, so earlier measurements no longer apply.
+        if not window.in_flight:
             window.forget_path()
         window.add(self._serial, self._bypassed + len(data) + len(head), now)
         self._bypassed = 0
@@ -156,10 +159,10 @@ class Splitter:
         smallest = self._by_size[0]
         transfer = oldest if self._serial % 2 else smallest
         if transfer.offset:
-            return transfer  # It has begun, so its room at the receiver is counted already.
+            return transfer  # The transfer has begun, so `_unfinished` includes it already.
         if self._unfinished + transfer.size + _OVERHEAD <= _MAX_UNFINISHED:
             return transfer
-        # The receiver has no room for another incomplete message, so one of those must finish first.
+        # The receiver has no room for another incomplete message, so continue one that has begun.
         return next(started for started in self._by_size if started.offset)
 
     def _finish(self, transfer: _Transfer) -> None:
@@ -195,7 +198,8 @@ class Joiner:
         Raises:
             ProtocolError: the message is too large, or its start is missing because this node had lost the peer.
         """
-        if piece.serial == 1:  # The peer has lost this node, and starts over.
+        # Serials start again at 1 when the peer has lost this node, so the incomplete messages will never be finished.
+        if piece.serial == 1:
             self._parts.clear()
             self._size = 0
         lane = piece.number, piece.is_reply
@@ -209,7 +213,7 @@ class Joiner:
         size = piece.offset + len(piece.data)
         is_too_large = size > MAX_FRAME_SIZE or self._size + size + _OVERHEAD > _MAX_UNFINISHED
         if part is None or part.tell() != piece.offset or is_too_large:
-            if is_last:  # This reports the message only once.
+            if is_last:  # Raise only at the last piece, so that each lost message is reported once.
                 raise ProtocolError("a part of the message is missing")
             return None
         part.write(piece.data)

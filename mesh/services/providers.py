@@ -12,13 +12,14 @@ class Load(Enum):
     """What a provider has last reported about the slots of a service."""
 
     OPEN = auto()
-    """One is free. That is also assumed of a provider that has reported nothing."""
+    """A slot is free. This is also assumed of a provider that has reported nothing."""
     FULL = auto()
-    """All were taken. It does not report by itself when that ends."""
+    """All slots were taken. The provider reports a free slot only in an answer or to a reservation."""
     BLOCKING = auto()
-    """Its handler may block its event loop, so each call needs a grant."""
+    """The provider's handler may block its event loop, so each call needs a grant."""
     VACANT = auto()
-    """Its handler may block, but it is idle and reports when that ends, so one call needs no grant."""
+    """The provider's handler may block, but is idle, so one call needs no grant. The provider reports when the slot is
+    taken."""
 
 
 class Providers:

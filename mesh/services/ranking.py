@@ -10,7 +10,10 @@ Rank: TypeAlias = tuple[float, ...]
 
 
 class Ranking(Generic[T]):
-    """Items by rank; of equals, the one that has had the rank longest comes first. Few ranks may differ."""
+    """Items by rank; among equals, the one that has had the rank longest comes first.
+
+    `first` compares all distinct ranks, so there should be few of them.
+    """
 
     def __init__(self) -> None:
         self._ranks: dict[T, Rank] = {}

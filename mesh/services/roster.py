@@ -27,7 +27,7 @@ MAY_BE_FREE: Final = (_OCCUPIED,)
 """The providers that rank below this are worth asking for a call that has not been sent."""
 MAX_OVERFILL: Final = 2
 """A provider has at most this many times its capacity in open calls of one scheduler. One waiting call per slot keeps
-it busy. More would only fail with it if it dies, and their answers could pile up in its memory."""
+the provider busy. Further calls would only fail if the provider dies, and their answers could pile up in its memory."""
 
 
 class Roster(Generic[C]):
@@ -61,15 +61,17 @@ class Roster(Generic[C]):
         """What each provider adds to `capacity` and `room`."""
         self._responsive: dict[C, None] = {}
         self._good: dict[C, None] = {}
-        """The providers that can be expected to answer. Without any, the requests are to blame for failures."""
+        """The providers that can be expected to answer. If there are none, failures are blamed on the requests, and no
+        provider is restricted."""
         self._handicapped: dict[C, None] = {}
         """The evasive and the failing providers, whose places depend on whether there are better ones."""
         self._alarms: list[tuple[float, bytes, C]] = []
-        """A heap of the times at which places change by themselves. Equal times come in random order."""
+        """A heap of the times at which a provider must be ranked again, because its pause ends. Random bytes break
+        ties."""
         self._alarm_at: dict[C, float] = {}
 
     def remove(self, candidate: C, now: float) -> None:
-        """Forget a provider. Its calls end by themselves."""
+        """Forget a provider. Its open calls are not ended here."""
         del self.candidates[candidate.peer.uuid.int]
         self.guard.forget(candidate)
         self._classify(candidate, now, is_present=False)
@@ -145,7 +147,8 @@ class Roster(Generic[C]):
         if not window:
             self._exclude(candidate)
             return
-        # For a call, an evasive provider is better than none, because it may only be computing.
+        # An evasive provider may only be computing, so it still gets calls if no other provider responds. It never gets
+        # jobs.
         is_avoided = candidate.is_evasive and (bool(self._responsive) or not self._may_overfill)
         if is_avoided:
             self._count(candidate, 0, 0)
@@ -169,8 +172,10 @@ class Roster(Generic[C]):
             return (_OPEN, candidate.share, 1) if now < candidate.connect_until else None
         if candidate.load in (Load.BLOCKING, Load.VACANT):
             if not (self._prefers_connected or candidate.is_asked or calls):
-                return (_OPEN, 0, 1)  # For the first call, it is asked as often as others are connected.
-            # A grant that is on its way would bring a second call to the same slot.
+                # Rank it like an unconnected provider, so that a program's first call chooses evenly among all
+                # providers.
+                return (_OPEN, 0, 1)
+            # The slot is not free if a grant may be on its way, which would bring a second call to the same slot.
             is_free = candidate.load is Load.VACANT and not (calls or candidate.is_asked)
             return (_OPEN, 0, 0) if is_free else None
         if calls < candidate.capacity and candidate.load is Load.OPEN:
@@ -220,7 +225,8 @@ def _rank_for_asking(candidate: Candidate, *, has_room: bool) -> Rank:
         return (_OCCUPIED, calls)
     if calls < candidate.capacity:
         return (_OPEN if candidate.load is Load.OPEN and not candidate.is_evasive else _UNCERTAIN, calls)
-    # While a large answer travels, its slot is free already. At a provider that blocks, only a reservation can queue.
+    # Two kinds of provider are worth asking although this caller's calls fill them. One with large answers frees a slot
+    # while the answer still travels. One that blocks has no queue, so calls can wait for it only by a reservation.
     is_worth_asking = candidate.has_large_answers or candidate.load is Load.BLOCKING
     return (_UNCERTAIN if is_worth_asking else _OCCUPIED, calls)
 

@@ -22,7 +22,8 @@ _BLOCKING_TIME = 0.01
 """A handler that takes this many seconds without waiting is known to block the event loop."""
 _UNBATCHED_AT_START = 4
 _UNBATCHED_AFTER_BLOCKING = 16
-"""Items that are sent one by one. A batch would wait for the next item while the handler blocks."""
+"""The number of items that are sent one by one, at the start and after the handler has blocked. An item in a batch
+would be delayed for as long as the handler blocks."""
 _MAX_RUN_LENGTH = 1024
 _RUN_TIME = 0.05
 """Seconds for which a thread should produce items without waiting for the event loop."""
@@ -72,7 +73,8 @@ class StreamWriter:
                 self._batch.append(data)
                 self._size += size
                 self.credit -= size + ITEM_OVERHEAD
-                del item, data  # They may be large, and the next one may take long.
+                # Free the item now, because it may be large and the next one may take long to come.
+                del item, data
                 busy_for = time.monotonic() - call.resumed_at
                 if busy_for > _BLOCKING_TIME:
                     unbatched = _UNBATCHED_AFTER_BLOCKING
@@ -85,7 +87,7 @@ class StreamWriter:
             if (aclose := getattr(items, "aclose", None)) is not None:
                 await aclose()
         if not (self._has_sent or self._batch):
-            self.send_empty()  # Otherwise the caller would take the answer for an item.
+            self.send_empty()  # Mark the call as a stream, or the caller would take the final answer for an item.
         return b""
 
     async def _pause(self, busy_for: float) -> None:
@@ -101,7 +103,7 @@ class StreamWriter:
         self._has_credit.set()
 
     def flush(self) -> None:
-        """Send the items that wait for others."""
+        """Send the current batch of items, if there is one."""
         if not self._batch:
             return
         message = Items(self._number, bytes(self._encodings), self._batch)
@@ -162,7 +164,7 @@ class ThreadItems:
         self._is_closing = False
 
     def _produce(self, items: Iterator[object]) -> Iterator[None]:
-        """Run in the thread, and yield at the end of each run."""
+        """Read items in the thread, and yield whenever `_run_length` items are read or the credit is used up."""
         self._has_started = True
         count = 0
         try:
@@ -175,7 +177,8 @@ class ThreadItems:
                 self._run_credit -= len(item[1]) + ITEM_OVERHEAD
                 self._ready.append(item)
                 del item
-                if len(self._ready) == 1:  # The reader waits only while the queue is empty.
+                # The reader waits only while the queue is empty, so only the first item must wake it.
+                if len(self._ready) == 1:
                     post(self._loop, self._changed.set)
                 if count >= self._run_length or self._run_credit <= 0:
                     count = 0
@@ -187,7 +190,7 @@ class ThreadItems:
         began = self._loop.time()
         try:
             await anext(self._runs)
-        except Exception as error:  # It is StopAsyncIteration after the last item.
+        except Exception as error:  # After the last item, the error is StopAsyncIteration.
             self._error = error if self._has_started else NoThread(error)
         if self._loop.time() - began < _RUN_TIME:
             self._run_length = min(2 * self._run_length, _MAX_RUN_LENGTH)
@@ -211,7 +214,10 @@ class ThreadItems:
         return self._ready.popleft()
 
     async def aclose(self) -> None:
-        """Wait until the iterator has yielded its current item, and has been closed. Cancel: it still will be."""
+        """Wait until the iterator has yielded its current item, and has been closed.
+
+        Cancel: the iterator is still closed.
+        """
         self._is_closing = True
         if self._run is not None:
             self._run.cancel()

@@ -58,7 +58,8 @@ def inherits_tags(provider: Peer, agent: Peer, authority: Trust | None) -> bool:
 
 
 def _can_inherit(provider: Peer) -> bool:
-    # Relayed peers in different networks may have the same private address.
+    # An agent keeps its own tags. A relayed peer inherits none, because peers in different networks may have the same
+    # private address.
     return HEADER_HOST not in provider.headers and not provider.relay
 
 
@@ -68,7 +69,7 @@ def host_of(peer: Peer) -> str:
 
 
 class TagFilter:
-    """Applies these rules to the current members of a node's mesh.
+    """Decides which of the current members have some tags, by the rules in this module's docstring.
 
     Args:
         authority: the trust mode, if members have certificates with permissions.
@@ -104,7 +105,7 @@ class TagFilter:
         return [peer for peer in self._members.peers() if has_own_tags(peer, tags, self._authority)]
 
     def _has_from_this_node(self, provider: Peer, tags: Tags) -> bool:
-        """Whether the tags of this node apply. An agent calls for its HTTP clients, and is not its own peer."""
+        """Whether a provider has the tags through this node, which may be its agent but is not in the list of peers."""
         config = self._members.config
         if not tags.issubset(self._members.groups):
             return False

@@ -19,7 +19,7 @@ from ..trust_mode import Trust
 
 
 class _Machine(Value):
-    """The part of a node's details for the catalog that follows its host name."""
+    """The field of a node's catalog details that has the machine's current host name."""
 
     host: str
 
@@ -96,5 +96,5 @@ def why_not_found(peers: Sequence[Peer], name: str, found: Sequence[Peer]) -> st
 
 def _is_id_of(uuid: UUID, text: str) -> bool:
     if len(text) < 32:
-        return False  # Both forms have 32 digits, so most names are ruled out without formatting the uuid.
+        return False  # A uuid has 32 digits with or without hyphens, so most names are ruled out without formatting it.
     return text in (str(uuid), uuid.hex)
