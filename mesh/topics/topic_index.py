@@ -16,7 +16,7 @@ _MAX_STALE_BYTES = 2 << 20
 """The index is rebuilt when the evicted topics that it still refers to take this much memory. Removing each by itself
 would cost more than a rare rebuild."""
 _TOPIC_OVERHEAD = 200
-"""The bytes that each of them counts for in addition to its name."""
+"""The bytes that each evicted topic counts for in `_MAX_STALE_BYTES`, in addition to its name."""
 _FEW = 8
 """Comparing this many topics with a pattern is faster than looking for fewer candidates."""
 _INTERSECTION_SPEEDUP = 8
@@ -176,6 +176,6 @@ class TopicIndex(Generic[T]):
 def _range(order: list[T], prefix: bytes) -> slice:
     """Return where the topics with a prefix are in a sorted list."""
     begin = bisect_left(order, prefix, key=_by_name)
-    # No UTF-8 text contains the byte 0xFF, so this sorts after all of them.
+    # No UTF-8 text contains the byte 0xFF, so this key sorts after all topics with the prefix.
     end = bisect_left(order, prefix + b"\xff", key=_by_name)
     return slice(begin, end)
