@@ -31,5 +31,7 @@ def note_closed(subscription: Inbox[Any]) -> None:
 def handled_until(subscription: Inbox[Any]) -> float:
     """Return the monotonic time up to which an earlier run or subscription may have handled the messages."""
     if subscription.keeper_clock is not None:
+        # A keeper recognizes what it has stored, so it gets the whole lookback. A quick restart then leaves no gap in
+        # its history.
         return -inf
     return _closed_at.get(_key(subscription)) or process_started_at()
