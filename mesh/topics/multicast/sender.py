@@ -170,7 +170,7 @@ class FeedSender:
             for begin, end in receiver.handle_report(report, self._next):
                 self._repair(receiver, begin, end)
             if not had_joined and not receiver.is_reached:
-                # It is listening now, so a probe can show whether multicast reaches it.
+                # The receiver has just joined the group, so a probe can show whether multicast reaches it.
                 self._wants_probe = True
         is_receiving = receiver.is_started and receiver.failure is None
         if is_receiving and report.received > self._answered:
