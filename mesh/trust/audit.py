@@ -55,7 +55,8 @@ class Audit:
     def note(self, offence: Offence, source: str, who: str, reason: str, now: float) -> None:
         """Count a refusal; `now` is monotonic seconds."""
         self._counts[offence] += 1
-        reason = str(reason)  # Encoders refuse a subclass, such as `Rejection`.
+        # Convert to a plain `str`, because encoders refuse a subclass such as `Rejection`.
+        reason = str(reason)
         source = source.removeprefix("tcp://")
         # Ignore the port, which changes with every attempt.
         host = _host(source)

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from ..members.interface import Completeness
 
 _LIST_TIMEOUT = 3.0
-"""Seconds for which a newer list is awaited. A rumour of one is not authenticated, so it must not stop the node."""
+"""Maximum seconds to wait for a newer list. The signs of one are not authenticated, so they must not block the node for
+good."""
 _POLL_INTERVAL = 0.01
 """Seconds between checks. The node's peers wait for the result, so this is short."""
 
@@ -25,8 +26,9 @@ async def check_list(discovery: Completeness, hears_newer_list: Callable[[], boo
     """Wait until the node has met the members that it can find, and has the newest list among them."""
 
     def only_evasive_are_missing() -> bool:
-        # A stopped member sends no list, and would delay every command. One that has only just fallen silent must be
-        # awaited: for some seconds after its revocation, a member still sends a census, which lists the informed ones.
+        # Do not wait for evasive members: a stopped one sends no list, and would delay every command. But wait for
+        # other missing members. For some seconds after its revocation, a member still sends a census, and the members
+        # that it names may have the new list.
         return discovery.missing_members.ask_and_check_evasive()
 
     await discovery.search(until=only_evasive_are_missing)

@@ -41,7 +41,7 @@ _MAX_ANNOUNCED_CERTIFICATE = 700
 _TAG_SIZE = 16
 _NAME_SIZE = 16
 _MAX_HEARD = 8192
-"""The members whose announcements are tracked. It only bounds the memory."""
+"""Maximum number of members whose announcements are tracked, which bounds the memory."""
 _RESPONSE_TIMEOUT = 0.8
 """Seconds within which an announced member should respond; it is queried three times in that period."""
 _HEARD_TTL = 10.0
@@ -156,7 +156,8 @@ class KeyTrust(Trust):
         (key,) = request.credentials
         if reason := self.verdict(key, request.metadata):
             if request.mechanism == GuestServer.mechanism and self.awaits_renewal(key):
-                # After any other status, libzmq never reconnects, so a renewal would not let the guest back in.
+                # Answer with 300, a temporary failure. After any other status, libzmq never reconnects, so a renewal
+                # would not let the guest back in.
                 return AuthenticationReply(300, "a guest whose certificate needs to be renewed")
             return AuthenticationReply(400, reason)
         if request.mechanism == GuestServer.mechanism and key not in self.guests:

@@ -82,7 +82,8 @@ class Renewals:
             )
         certificate = self._trust.encoded_certificate()
         self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
-        # A certificate that is too large for announcements is sent to all peers.
+        # Peers without a connection learn the certificate from announcements. If it is too large for those, it is
+        # whispered to all peers.
         peers = members.connected_peers() if self._trust.announces else members.peers_with_quarantined()
         for peer in peers:
             members.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])

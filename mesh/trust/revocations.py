@@ -80,7 +80,7 @@ class RevocationExchange:
         self._sent_rotation.discard(uuid)
 
     def handle_list(self, peer: Peer, frames: Sequence[bytes]) -> None:
-        """Handle a whisper for which `is_list` holds."""
+        """Handle a whisper for which `is_list` is true."""
         try:
             is_new = self._trust.apply_list(*frames[1:], listener=self._listener)
         except ProtocolError as error:

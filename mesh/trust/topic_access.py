@@ -35,7 +35,7 @@ class CertifiedAccess(AccessPolicy):
         permitted = self._trust.permissions_before_expiry(publisher.public_key or b"").publish
         if permitted.allows(topic) and self._trust.permissions_of(None).subscribe.allows(topic):
             return True
-        return self.may_receive(publisher, topic)  # This reports the refusal.
+        return self.may_receive(publisher, topic)  # `may_receive` reports the refusal.
 
     def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
         return self._permissions.may_publish(publisher, prefix)

@@ -30,7 +30,8 @@ _COMPOUND = frozenset(
 )
 """The schemas whose values may have parts, in all versions of pydantic."""
 _CACHE_SIZE = 256
-"""A program uses few types, but one that creates them at run time must not keep them all alive."""
+"""Maximum number of types in each cache. Without a limit, classes that a program creates at run time would never be
+freed."""
 
 
 class Rule(Flag):
@@ -38,11 +39,12 @@ class Rule(Flag):
 
     NONE = 0
     FORMATTED = auto()
-    """A serializer writes it that may get a single time or decimal."""
+    """The field has a serializer that may get a single time or decimal."""
     RESHAPED = auto()
-    """A serializer of a collection or a model writes it, and may move its parts or convert them together."""
+    """The field is written by a serializer of a collection or a model, which may move its parts or convert them
+    together."""
     PARSED = auto()
-    """A validator may expect exactly what the serializer writes."""
+    """The field has a validator that may expect exactly what the serializer writes."""
 
 
 class FieldRules:
@@ -52,8 +54,10 @@ class FieldRules:
         definitions = definitions_in(schemas)
         self._by_name: dict[str, Rule] = {}
         self._by_class: dict[frozenset[str], dict[str, Rule]] = {}
-        """A dump does not name its class, so a class is known by the names of its fields."""
-        of_roots = Rule.NONE  # A `RootModel` has no field of its own, and may be in any field of type `Any`.
+        """The rules of each class, keyed by the names of its fields, because a dump does not name its class."""
+        # The rule of a `RootModel` applies to all fields, because such a model has no field name and may be in any
+        # field of type `Any`.
+        of_roots = Rule.NONE
         for root in (schema for schema in schemas if schema.get("root_model")):
             of_roots |= _rule_of(root, definitions, owner=ANY)
         for record in (schema for schema in schemas if schema["type"] in _CLASSES):
@@ -68,7 +72,7 @@ class FieldRules:
                 self._by_name[name] = self._by_name.get(name, Rule.NONE) | rule
 
     def of_dump(self, keys: Collection[Any]) -> dict[str, Rule]:
-        """Return the rules for a dict with these keys. If no class has just those, each class has a say."""
+        """Return the rules for a dict with these keys; the rules of all classes combined if no class matches."""
         return self._by_class.get(frozenset(keys), self._by_name)
 
 
@@ -104,13 +108,13 @@ def _rule_of(schema: Schema, definitions: dict[str, Schema], *, owner: Schema) -
                 rule |= Rule.FORMATTED
         elif (
             not has_parts and part["serialization"]["type"] == "function-wrap"
-        ):  # It gets another input for JSON.
+        ):  # A wrapping serializer gets another input for JSON than for the Python dump.
             rule |= Rule.FORMATTED
     return rule
 
 
 def _may_have_parts(schema: Schema, definitions: dict[str, Schema]) -> bool:
-    # `ANY` stands for the type that a plain validator has replaced, which is most often an array.
+    # `ANY` does not count: it stands for the type that a plain validator has replaced, which is most often an array.
     parts = reachable_schemas(schema, definitions, enters_records=False)
     return any(part["type"] in _COMPOUND and part is not ANY for part in parts)
 

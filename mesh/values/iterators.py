@@ -41,7 +41,7 @@ class IteratorReader:
             yield item
 
     def check(self) -> None:
-        """Raise MessageTooLarge if the limit was reached. pydantic wraps the error that `read` raises."""
+        """Raise MessageTooLarge if the limit was reached. Call this after pydantic, which wraps the error of `read`."""
         if self._size > MAX_FRAME_SIZE:
             raise MessageTooLarge(self._size, MAX_FRAME_SIZE, "the items of an iterator, in memory,")
 
@@ -67,7 +67,8 @@ class ReplayableIterator:
         return next(self.__items)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self.__source, name)  # A serializer may want an attribute, and not the items.
+        # Pass attributes through, because a serializer may want one instead of the items.
+        return getattr(self.__source, name)
 
     def replay(self, replace: Callable[[Any], Any]) -> ReplayableIterator:
         """Return a new iterator over the items, with their parts replaced."""

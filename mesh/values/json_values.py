@@ -35,7 +35,7 @@ MAX_ITEMS: Final = 1 << 21
 encode it."""
 MSGPACK_TYPE: Final = "application/vnd.msgpack"
 _MAX_REASON_LENGTH: Final = 200
-"""The characters of an error that are quoted. It may contain the whole value."""
+"""Maximum number of characters that are quoted from an error, whose text may contain the whole value."""
 
 # These tables are keyed by MessagePack's type byte.
 _FIXED_BODY: Final = {
@@ -61,7 +61,7 @@ _STRING_KINDS: Final = frozenset((*range(_FIXSTR, _FIXSTR_END), 0xD9, 0xDA, 0xDB
 _LONG_ESCAPES: Final = bytes(set(range(0x20)) - set(b"\b\t\n\f\r"))
 """Characters that take six bytes in JSON. No other takes more than two."""
 _ESCAPE_GROWTH: Final = 5
-"""The bytes that escaping adds to one of them."""
+"""The bytes that escaping adds to each character of `_LONG_ESCAPES`."""
 
 
 def to_json(encoding: int, data: bytes) -> bytes | None:
@@ -112,7 +112,7 @@ def typed_value_payload(value: object) -> tuple[bytes, str]:
 
 
 def exact_payload(encoding: int, data: bytes) -> bytes:
-    """Like `to_payload`, for a request: a program must not take a description or an error for its job.
+    """Like `to_payload`, but raise instead of returning a substitute, which a program would take for its request.
 
     Raises:
         InvalidValue: the value is invalid, or too large for JSON.
@@ -123,8 +123,8 @@ def exact_payload(encoding: int, data: bytes) -> bytes:
 
 
 def _report_lost_numbers(request: Any) -> Any:
-    """Warn of NaN and infinity, because the request's caller may take the null in an answer for None."""
-    import json  # Commands that only print a value start faster without it.
+    """Warn if a request has NaN or infinity, which become null and may come back to the caller as None."""
+    import json  # This import is lazy, so that commands that only print a value start faster.
 
     try:
         json.dumps(request, allow_nan=False)
@@ -168,7 +168,8 @@ def to_builtins(encoding: int, data: bytes, max_array: int | None = MAX_ITEMS) -
     Raises:
         InvalidValue: the data is invalid, has more than `MAX_ITEMS` items, or too many control characters.
     """
-    # Each item takes at least one byte, so shorter data cannot have too many. Nor can escaping add `MAX_SIZE` to it.
+    # Data of at most `MAX_ITEMS` bytes needs no check: each item takes at least one byte, and escaping cannot add
+    # `MAX_SIZE` to so little.
     if len(data) > MAX_ITEMS:
         _check_size(encoding, data)
     value = decode_value(encoding, data)
@@ -258,7 +259,8 @@ def _check_size(encoding: int, data: bytes) -> None:
         items, overhead = _measure_msgpack(data)
     elif encoding != Encoding.BYTES:
         if encoding != Encoding.TEXT:
-            # Each element of an array or object follows one of these. Those inside strings only raise the estimate.
+            # Estimate the items by counting the characters that precede an element. Those inside strings only raise the
+            # estimate.
             items = data.count(b",") + data.count(b"[") + data.count(b"{")
         if _ESCAPE_GROWTH * len(data) > MAX_SIZE:
             overhead = _escape_overhead(data)
@@ -270,7 +272,8 @@ def _check_size(encoding: int, data: bytes) -> None:
 
 def _measure_msgpack(data: bytes) -> tuple[int, int]:
     """Return the number of items, counted until it exceeds `MAX_ITEMS`, and the bytes that escaping adds to strings."""
-    may_overflow = _escapes_too_much(data)  # Numbers look like control characters, too.
+    # This first check is only an upper bound, because the bytes of numbers look like control characters too.
+    may_overflow = _escapes_too_much(data)
     position = 0
     items = 0
     overhead = 0

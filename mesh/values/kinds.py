@@ -16,7 +16,7 @@ from .model_reader import ModelReader
 from .models import is_alias, is_protobuf, is_pydantic, origin_of
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
-"""What MessagePack is decoded to if no type is named, apart from arrays."""
+"""The types that MessagePack is decoded to if the application names none, apart from arrays."""
 _MSGSPEC_CLASSES = {
     inspect.ByteArrayType: bytearray,
     inspect.MemoryViewType: memoryview,
@@ -55,12 +55,12 @@ def pydantic_reader(kind: Any) -> ModelReader | None:
         raise TypeError("BaseModel has no fields; name one of its subclasses")
     try:
         adapter = pydantic.TypeAdapter(_with_instance_checks(kind) if is_pydantic(get_origin(kind)) else kind)
-        # pydantic defers the error of an undefined annotation until the first use.
+        # Use the validator now, because pydantic reports an undefined annotation only at the first use.
         _ = adapter.validator.title
     except (pydantic.PydanticUserError, NameError) as error:
         has_unknown_part = isinstance(error, pydantic.PydanticSchemaGenerationError)
         if has_unknown_part and not is_pydantic(origin_of(kind)):
-            return None  # msgspec may know that part.
+            return None  # pydantic does not know a part of the type, so leave the type to msgspec.
         raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
     # `MixedReader` builds these classes before pydantic sees them.
     built = {origin_of(msgspec_class(part)) for part in walk(describe(kind))}
@@ -83,7 +83,7 @@ def _names_pydantic(kind: Any, aliases: tuple[Any, ...] = ()) -> bool:
         aliases: the aliases and dataclasses that enclose it, which may refer to themselves.
     """
     origin = origin_of(kind)
-    # Annotations are evaluated only now. `check_decodable` reports an undefined name.
+    # Evaluating the annotations may meet an undefined name, which `check_decodable` reports later.
     with suppress(NameError):
         parts = () if origin in aliases else _hidden_parts(origin)
         if any(_names_pydantic(part, (*aliases, origin)) for part in parts):
@@ -218,7 +218,7 @@ def _can_be_decoded(kind: Any) -> bool:
     candidates = _DECODED_TYPES if numpy is None else (*_DECODED_TYPES, numpy.ndarray)
     try:
         return any(issubclass(candidate, origin_of(kind)) for candidate in candidates)
-    except TypeError:  # It is no class, or a protocol that only instances can be checked against.
+    except TypeError:  # `kind` is not a class, or is a protocol that supports only `isinstance`.
         return _checks_instances(kind)
 
 

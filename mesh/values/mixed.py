@@ -61,7 +61,8 @@ class MixedReader:
         self._for_pydantic = for_pydantic
         self._split = _split_json if is_json else _split_msgpack
         self._arrays = _array_annotations(info)
-        """pydantic would not check the elements of an `NDArray[numpy.uint8]`."""
+        """The annotations of array fields. This reader checks them, because pydantic ignores the element type of an
+        `NDArray[numpy.uint8]`."""
         self._mixed = {id(part) for part in walk(info) if any(map(self._is_special, walk(part)))}
         """The parts of the type that cannot be decoded to plain values in one call."""
         self._fields = {id(part): _field_types(part) for part in walk(info) if isinstance(part, _RECORDS)}
@@ -77,7 +78,8 @@ class MixedReader:
 
     def _class_to_build(self, info: Any) -> Any:
         """Return the class of a part that must be finished in advance, or None if a plain value will do."""
-        if isinstance(info, (inspect.RawType, inspect.ExtType)):  # They have no plain form.
+        # `Raw` and `Ext` have no plain form, so they are always built here.
+        if isinstance(info, (inspect.RawType, inspect.ExtType)):
             return msgspec_class(info)
         if not self._for_pydantic:
             return info.cls if is_pydantic_dataclass(info) else None
@@ -93,11 +95,12 @@ class MixedReader:
 
         try:
             parts = self._split(data)
-        except msgspec.ValidationError:  # It is neither a map nor an array.
+        except msgspec.ValidationError:  # The value is a scalar, neither a map nor an array.
             parts = None
         if isinstance(info, inspect.UnionType):
             return self._read(self._choose(info, parts), data)
-        if parts is None or not self._fits(info, parts):  # The library that finishes the value judges it.
+        # Leave the value plain, and let the library that finishes it accept or reject it.
+        if parts is None or not self._fits(info, parts):
             return self._decode(data, Any)
         if isinstance(parts, list):
             item_types = chain(_item_types(info), repeat(_ANY))
@@ -116,9 +119,11 @@ class MixedReader:
             if not self._for_pydantic:
                 raise
             plain = self._decode(data, Any)
-            if is_ndarray(type(plain)):  # pydantic would pass it unchecked.
+            # pydantic would accept an array with the wrong element type, so fail here.
+            if is_ndarray(type(plain)):
                 raise
-        # The field may have a validator that reads another form. If it has none, pydantic rejects the value.
+        # Pass the plain value on, because the field may have a validator that reads another form. If it has none,
+        # pydantic rejects the value.
         return plain
 
     def _read_key(self, info: inspect.Type, key: Any) -> Any:

@@ -13,13 +13,14 @@ from types import UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin
 
 PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
-"""Encoding these runs no application code."""
+"""The types whose encoding runs no application code."""
 SCALAR_TYPES: Final = PLAIN_TYPES - {bytes}
-"""These are the same in JSON and in MessagePack."""
+"""The types that are the same in JSON and in MessagePack."""
 COLLECTIONS: Final = (list, tuple, set, frozenset)
 """The built-in types that are sent as lists."""
 _CACHE_SIZE = 256
-"""A program uses few types, but one that creates them at run time must not keep them all alive."""
+"""Maximum number of types in each cache. Without a limit, classes that a program creates at run time would never be
+freed."""
 
 
 def origin_of(kind: Any) -> Any:
@@ -119,7 +120,7 @@ def derived_fields(kind: Any) -> tuple[str, ...]:
     """Return the fields of a dataclass that pydantic overlooks: those with `init=False` and no default."""
     if not hasattr(kind, "__dataclass_fields__"):
         return ()
-    import dataclasses  # A program without dataclasses starts faster without it.
+    import dataclasses  # This import is lazy, so that a program without dataclasses starts faster.
 
     names = []
     for field in dataclasses.fields(kind):
@@ -171,7 +172,8 @@ def _parse_protobuf_json(kind: Any, fields: dict[str, Any]) -> Any:
     try:
         return json_format.ParseDict(fields, kind())
     except json_format.ParseError as error:
-        # The option also replaces a misspelled enum value with the default, so it is used only where it is needed.
+        # `ignore_unknown_fields` also replaces a misspelled enum value with the default, so it is used only after an
+        # unknown field has failed.
         if "has no field named" not in str(error):
             raise
     return json_format.ParseDict(fields, kind(), ignore_unknown_fields=True)

@@ -18,19 +18,20 @@ from .schemas import Schema, definitions_in, fields_in, has_own_init, reachable_
 _log = get_logger(__name__)
 
 _CACHE_SIZE = 256
-"""A program uses few types, but one that creates them at run time must not keep them all alive."""
+"""Maximum number of types in each cache. Without a limit, classes that a program creates at run time would never be
+freed."""
 _ABSENT = object()
 """The default of a required field that is never sent."""
 
 
 class _Draft:
-    """Takes the validated fields of a model. Given the real class, pydantic would reuse that one's own validator."""
+    """Receives the validated fields in place of the model's class, for which pydantic would reuse its own validator."""
 
     __slots__ = ("__dict__", "__pydantic_extra__", "__pydantic_fields_set__", "__pydantic_private__")
 
 
 def with_validated_rows(schema: Schema) -> Schema:
-    """Return a schema that validates its table classes. Warn of those that an `__init__` would get."""
+    """Return a schema that validates its table classes. Warn of tables inside a model with its own `__init__`."""
     schemas = list(schemas_in(schema))
     if not any(map(_is_table, schemas)):
         return schema
@@ -64,7 +65,8 @@ def _validate_row(schema: Schema) -> Schema:
     for record in schemas_in(schema, enters_records=False):
         if record["type"] == "model-fields":
             for name, field in fields_in(record).items():
-                field["schema"] = _column_schema(kind, name, field["schema"])  # `rewrite` has made a copy.
+                # The field may be changed in place, because `rewrite` has copied it.
+                field["schema"] = _column_schema(kind, name, field["schema"])
     return _by_way_of_draft(schema, partial(_build_row, kind))
 
 
@@ -92,7 +94,7 @@ def _column_schema(kind: Any, name: str, schema: Schema) -> Schema:
 
 
 def _build_row(kind: Any, draft: Any) -> Any:
-    """Return a row that a session accepts. Only `__init__` gives it SQLAlchemy's state."""
+    """Build a row by calling `__init__`, which adds the state that an SQLAlchemy session needs."""
     fields = {name: value for name, value in vars(draft).items() if value is not _ABSENT}
     row = kind(**fields, **(draft.__pydantic_extra__ or {}))
     object.__setattr__(row, "__pydantic_fields_set__", draft.__pydantic_fields_set__)
@@ -103,7 +105,7 @@ def _build_holder(schema: Schema, draft: Any) -> Any:
     """Return a model that has rows in its fields, as pydantic builds it."""
     model = object.__new__(schema["cls"])
     for name in _Draft.__slots__:
-        if hasattr(draft, name):  # A `RootModel` has only some.
+        if hasattr(draft, name):  # A `RootModel` has only some of these attributes.
             object.__setattr__(model, name, getattr(draft, name))
     if "post_init" in schema:
         getattr(model, schema["post_init"])(None)

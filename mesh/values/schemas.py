@@ -16,7 +16,7 @@ RECORDS = ("model-fields", "dataclass-args", "typed-dict")
 """The schemas that have named fields."""
 ANY: Schema = {"type": "any"}
 _WRAPPERS = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema", "call": "arguments_schema"}
-"""The keys of the schemas that get the input of these. Other wrappers use the key `schema`."""
+"""For these types of schema, the key of the inner schema that gets the input. Other wrappers use the key `schema`."""
 _PLAIN = frozenset(
     {"none", "bool", "int", "float", "str", "bytes", "decimal", "uuid", "url", "literal", "enum"}
     | {"datetime", "date", "time", "timedelta"}
@@ -43,7 +43,7 @@ class Validator:
     def __init__(
         self, adapter: Any, schema: Schema, definitions: dict[str, Schema], *, rivals: list[Schema]
     ) -> None:
-        # With `by_name`, a key that is the alias of one field and the name of another would fill both.
+        # `by_name` is unsafe if a key is the alias of one field and the name of another, because it would fill both.
         schemas = list(schemas_in(adapter.core_schema))
         has_rivals = not all(_agrees_on_keys(union, definitions) for union in rivals)
         accepts_names = not _has_ambiguous_keys(schemas, has_rivals=has_rivals)
@@ -213,13 +213,14 @@ def _loses_names(schemas: list[Schema], definitions: dict[str, Schema]) -> bool:
 
 
 def _agrees_on_keys(union: Schema, definitions: dict[str, Schema]) -> bool:
-    """Return whether each name has the same alias throughout a union, which then chooses alike by names and aliases."""
+    """Return whether each name has one alias throughout a union, so that names and aliases choose alike."""
     schemas = list(reachable_schemas(union, definitions))
     fields = [(name, field.get("validation_alias", name)) for name, field in all_fields(schemas)]
     if fields and any(map(allows_unknown_keys, schemas)):
         return False
     if len({reads_names(schema["config"]) for schema in schemas if "config" in schema}) > 1:
-        return False  # Names are meant for the classes that read them.
+        # Some alternatives accept field names and others do not, so names would change the choice.
+        return False
     if not all(isinstance(key, str) for _, key in fields):
         return False
     keys = dict(fields)
@@ -231,7 +232,8 @@ def _has_ambiguous_keys(schemas: list[Schema], *, has_rivals: bool) -> bool:
     has_path = any(
         "validation_alias" in field and alias_of(field) is None for _, field in all_fields(schemas)
     )
-    if has_rivals and not has_path:  # Only `by_name` fills a path.
+    # An `AliasPath` can be filled only with `by_name`, so a class with one must use that despite the ambiguity.
+    if has_rivals and not has_path:
         return True
     records = [fields_in(schema) for schema in schemas if schema["type"] in RECORDS]
     return any(
@@ -264,7 +266,7 @@ def _may_use_info(function: Any) -> bool:
         return True
     code = function.__code__
     name = code.co_varnames[code.co_argcount - len(function.__defaults__ or ()) - 1]
-    # An instruction may name two variables.
+    # An operand may be a tuple, because one instruction can load two variables.
     operands = [instruction.argval for instruction in dis.get_instructions(code)]
     return any(name in (operand if isinstance(operand, tuple) else (operand,)) for operand in operands)
 
@@ -287,7 +289,8 @@ def rewrite(part: Any, change: Callable[[Schema], Schema]) -> Any:
         return type(part)(rewrite(item, change) for item in part)
     if not isinstance(part, dict):
         return part
-    if not isinstance(part.get("type"), str):  # Its keys are the names of fields, or the tags of a union.
+    # This dict is not a schema: its keys are the names of fields, or the tags of a union.
+    if not isinstance(part.get("type"), str):
         return {key: rewrite(item, change) for key, item in part.items()}
     return change({key: item if key in _DATA_KEYS else rewrite(item, change) for key, item in part.items()})
 

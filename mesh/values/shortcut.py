@@ -1,6 +1,6 @@
 """Recognizes the values that pydantic can read without `ModelReader`'s walk, by their keys and types alone.
 
-A key does not say to which class it belongs, so whatever holds for one field is assumed for all fields of that name.
+A key does not say to which class it belongs, so whatever is true of one field is assumed for all fields of that name.
 The search is breadth-first, for the reasons that `parts.may_hold_dataclass` gives.
 """
 

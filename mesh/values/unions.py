@@ -22,10 +22,10 @@ _SHAPES: dict[str, type] = {
     **dict.fromkeys(("none", "bool", "int", "float", "str", "bytes", "decimal", "uuid", "url"), object),
     **dict.fromkeys(("datetime", "date", "time", "timedelta", "literal"), object),
 }
-"""The container in which the values of a schema travel, or `object` if they need none."""
+"""For each type of schema, the container that its values have in a message; `object` for scalars."""
 _ALL_SHAPES = frozenset({list, dict, object})
 _PARSERS = ("function-before", "function-wrap", "function-plain")
-"""These may turn any input into what their schema accepts."""
+"""The types of validators that may turn any input into what their schema accepts."""
 _TAG_TYPES = (str, int)
 
 
@@ -108,7 +108,7 @@ def _class_of(schema: Schema, definitions: dict[str, Schema]) -> tuple[type, dic
 
 
 def _takes_place_of(first: dict[str, Schema], second: dict[str, Schema]) -> bool:
-    """Return whether the first class reads every field of the second just as that does, and needs no others."""
+    """Return whether `first` would accept every value of `second`, because it reads the same fields alike."""
     if any(is_required(first[name]) for name in first.keys() - second.keys()):
         return False
     return all(name in first and _input_of(first[name]) == _input_of(field) for name, field in second.items())
@@ -133,7 +133,7 @@ def _is_native_to_json(schema: Schema) -> bool:
 
 def _choices_of(union: Schema) -> Iterator[Schema]:
     choices = union["choices"]
-    # A choice may come with a label, and a tag may refer to another tag.
+    # Keep only schemas: a choice may be a (schema, label) pair, and a tag may map to the name of another tag.
     alternatives = choices.values() if isinstance(choices, dict) else choices
     for choice in alternatives:
         schema = choice[0] if isinstance(choice, tuple) else choice
@@ -163,7 +163,7 @@ def _describe(schema: Schema, definitions: dict[str, Schema]) -> _Alternative:
 
     fields = fields_in(core)
     aliases = {alias: name for name, field in fields.items() if (alias := alias_of(field))}
-    # A key that is the alias of another field may not hold the tag.
+    # Skip a field whose name is the alias of another field, because the value under that key may not be its tag.
     tags = {
         name: _tag_values(field, definitions)
         for name, field in fields.items()
