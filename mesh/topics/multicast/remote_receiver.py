@@ -51,7 +51,7 @@ class RemoteReceiver:
         has_joined, is_reached: whether the receiver has answered the offer, and whether it has reported a probe.
         first_frame: the number of the receiver's first frame; None until it is admitted.
         received, heard: the values from the latest `ReceiverReport`.
-        holding: the ticks during which the receiver delayed the others, minus those during which it did not.
+        delaying_ticks: the ticks during which the receiver delayed the others, minus those during which it did not.
         awaits_backlog: set by the owner while the feed is behind, and the receiver's key waits behind a backlog.
         shares_port: set by the owner if the receiver's node has other subscriptions, which the feed can delay.
         failure: why the receiver must leave the feed; None while it may stay.
@@ -68,7 +68,7 @@ class RemoteReceiver:
         self.received = 0
         self.heard = 0
         self.window = 0
-        self.holding = 0
+        self.delaying_ticks = 0
         self.failure: FallbackReason | None = None
         self._repaired_until = 0
         self._sample_start = 0
@@ -197,13 +197,14 @@ class RemoteReceiver:
         self._sample_start = self.heard
         self._lost = 0
 
-    def tick(self, ack_mark: int, *, lag: int, held_others: int, is_link_busy: bool) -> bool:
+    def tick(self, ack_mark: int, *, lag: int, delayed_others: int, is_link_busy: bool) -> bool:
         """Advance the timeouts, and return whether to poll the receiver over its connection.
 
         Args:
             ack_mark: all receivers were asked to acknowledge the datagrams before this number.
             lag: the ticks since another receiver first reported more than this one has.
-            held_others: the ticks since the last call if the feed waits for this receiver while others have room, or 0.
+            delayed_others: the ticks since the last call if the feed waits for this receiver while others have room,
+                or else 0.
             is_link_busy: whether datagrams are waiting for the link.
         """
         is_admitted = self.first_frame is not None
@@ -231,15 +232,15 @@ class RemoteReceiver:
                 self.fail(FallbackReason.UNREACHED)
             return False
 
-        if held_others:
+        if delayed_others:
             # On a busy machine, calls of `tick` are rare. Count all the time since the last one, unless this receiver
             # has only just begun to delay the others.
-            self.holding += held_others if self.holding else 1
+            self.delaying_ticks += delayed_others if self.delaying_ticks else 1
         else:
-            self.holding = max(0, self.holding - 1)
+            self.delaying_ticks = max(0, self.delaying_ticks - 1)
         if self._stalled_ticks > tuning.MAX_STALLED_TICKS:
             self.fail(FallbackReason.STUCK)
-        elif self.holding > tuning.MAX_HOLDING_TICKS or lag > tuning.MAX_LAG_TICKS:
+        elif self.delaying_ticks > tuning.MAX_DELAYING_TICKS or lag > tuning.MAX_LAG_TICKS:
             self.fail(FallbackReason.SLOW)
 
         if self._is_polled or self._unheard_ticks < patience * tuning.POLL_TICKS:

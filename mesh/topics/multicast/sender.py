@@ -376,7 +376,7 @@ class FeedSender:
         return [
             receiver
             for receiver in self.receivers
-            if receiver.received < ack_mark or receiver.holding or not receiver.is_reached
+            if receiver.received < ack_mark or receiver.delaying_ticks or not receiver.is_reached
         ]
 
     @property
@@ -399,17 +399,17 @@ class FeedSender:
         self._ticks += elapsed
         if self._ticks >= self._key_ticks:
             self._key_end = 0
-        holding = self._holding_others(is_link_busy=is_link_busy) if can_send else set()
+        delaying = self._delaying_others(is_link_busy=is_link_busy) if can_send else set()
         lagging = self.lagging()
         for receiver in lagging:
             if not self.queue:
-                receiver.holding = 0
+                receiver.delaying_ticks = 0
             # A receiver that has answered all requests up to the last tick is charged only one tick, however much time
             # has passed since.
             waited = elapsed if receiver.heard < self._asked_at_tick else 1
             lag = self._lag_of(receiver)
-            held = waited if receiver in holding else 0
-            if receiver.tick(self._ack_mark, lag=lag, held_others=held, is_link_busy=is_link_busy):
+            delayed = waited if receiver in delaying else 0
+            if receiver.tick(self._ack_mark, lag=lag, delayed_others=delayed, is_link_busy=is_link_busy):
                 self.silent.append(receiver)
             if receiver.needs_probe:
                 self._wants_probe = True
@@ -434,7 +434,7 @@ class FeedSender:
         elif self._announced < self._next:
             self._wants_heartbeat = True
 
-    def _holding_others(self, *, is_link_busy: bool) -> set[RemoteReceiver]:
+    def _delaying_others(self, *, is_link_busy: bool) -> set[RemoteReceiver]:
         """Return the receivers that have no room for the next record, if any other has.
 
         On a busy link, a receiver counts only if it owes a report that another one has sent. Waiting for it then costs

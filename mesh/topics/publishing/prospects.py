@@ -120,7 +120,7 @@ class Prospects:
         prospect = self._prospect_for(uuid, interest)
         if prospect.patterns:
             for tombstone in self._content.tombstones.for_late_replica(uuid, prospect.may_receive):
-                self._session_of(uuid).hold_tombstone(tombstone)
+                self._session_of(uuid).queue_tombstone(tombstone)
         session = self._sessions.get(uuid)
         # A node that was asked to hold tombstones stays solicited for as long as it subscribes to anything.
         is_replica = session is not None and bool(session.tombstones and prospect.patterns)
@@ -130,7 +130,7 @@ class Prospects:
             if not self._is_solicited(uuid):
                 # This node may have been asking for the patterns that have now arrived.
                 self._retries.stop(uuid)
-            self._hold(uuid)
+            self._start_solicitation(uuid)
             return self._solicitation_for(uuid)
         # A read needs no later messages, so no cursor is created for it.
         if session is not None and session.pipe is None and not is_needed:
@@ -245,7 +245,7 @@ class Prospects:
         ]
         for uuid in sorted(replicas, key=self._is_solicited, reverse=True)[:count]:
             self._solicit(uuid)
-            self._sessions[uuid].hold_tombstone(tombstone)
+            self._sessions[uuid].queue_tombstone(tombstone)
 
     def apply_permissions(self) -> None:
         """Solicit the subscribers of topics that have become permitted."""
@@ -260,16 +260,16 @@ class Prospects:
     def _solicit(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
         """Solicit a node although it has sent no new interest, unless it is solicited already."""
         if not self._is_solicited(uuid):
-            self._hold(uuid, has_permission_changed=has_permission_changed)
+            self._start_solicitation(uuid, has_permission_changed=has_permission_changed)
             self._host.send_datagram(uuid, self._solicitation_for(uuid).encode())
 
-    def _hold(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
+    def _start_solicitation(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
         """Start collecting a node's messages, and repeating its solicitation. The caller sends the first one."""
         prospect = self._prospects[uuid]
         session = self._session_of(uuid)
         if session.permit(prospect.permitted):
             self._log.apply_permissions(session)
-        session.hold(prospect.patterns, has_permission_changed=has_permission_changed)
+        session.solicit(prospect.patterns, has_permission_changed=has_permission_changed)
         self._invalidate_topics_of(session)
         self._retries.start(uuid)
 

@@ -6,7 +6,7 @@ from covey.mesh.topics.multicast import tuning
 
 _LIMITS = {
     "MAX_STARVED": 60.0,
-    "MAX_HOLDING_TICKS": 2400,
+    "MAX_DELAYING_TICKS": 2400,
     "MAX_LAG_TICKS": 2400,
     "MAX_STALLED_TICKS": 400,
     "NEW_FOR": 10.0,

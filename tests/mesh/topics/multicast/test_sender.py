@@ -83,7 +83,7 @@ def test_a_member_that_hears_no_probe_holds_up_the_others_on_a_busy_link_too():
         feed.offer(subscriber, admit=True)
     feed.stream(1, steps=4)
     failed = [
-        member for _ in range(tuning.MAX_HOLDING_TICKS + 1) for member in feed.sender.tick(is_link_busy=True)
+        member for _ in range(tuning.MAX_DELAYING_TICKS + 1) for member in feed.sender.tick(is_link_busy=True)
     ]
     assert failed == [feed.subscribers[0].member]
 
@@ -184,7 +184,7 @@ def test_a_pause_of_the_publisher_counts_only_against_members_that_owed_a_report
     feed.step()
     late.is_stalled = True
     feed.step()
-    assert feed.sender.tick(tuning.MAX_HOLDING_TICKS) == ([] if has_answered else [late.member])
+    assert feed.sender.tick(tuning.MAX_DELAYING_TICKS) == ([] if has_answered else [late.member])
 
 
 def test_a_member_is_not_dismissed_for_a_window_that_an_early_stall_has_kept_small():
@@ -248,7 +248,7 @@ def test_the_fast_path_for_reports_has_the_effect_of_the_general_one(window):
     member.start(sent)
     for _ in range(1000):
         sent += choose((0, 1, 44, 176))
-        member.tick(sent, lag=0, held_others=0, is_link_busy=False)
+        member.tick(sent, lag=0, delayed_others=0, is_link_busy=False)
         gaps = choose([[], [], [], [(sent - 1, 1)]])
         report = ReceiverReport(1, Status.OK, sent - choose((0, 0, 1)), sent, window, gaps)
         fast = copy(member)
