@@ -16,6 +16,7 @@ class Start(Value):
 
     Attributes:
         began: when the subscription was opened. It gets the values that were kept then, and all later messages.
+        lookback: the nanoseconds before `began` from which the subscription also gets messages without `keep`.
         position, has_numbers: what the subscription has from an earlier cursor; see `Reader`.
         is_keeper: whether the subscription also gets the forget notices from before `began`.
         is_snapshot: whether the subscription gets no messages after the catch-up.

@@ -132,6 +132,7 @@ class Data(Frame, tag=6):
     """A batch, or a piece of its content. A large piece follows as a second part instead.
 
     Attributes:
+        after: for each subscription that the frame is for, the position after which the batch begins.
         offset, total: where the piece begins in the batch's content, and the size of that content.
         head: `Batch.head` in the frame with the last piece; otherwise empty.
         overtaken: the subscriptions with `wants_behind` that this frame is the first to overtake.

@@ -26,6 +26,7 @@ class Recent:
 
     Attributes:
         floor: the position after which the batches have every message.
+        stale_until: the batches up to this position are only for subscriptions that resume.
         size, max_size: the total size of the batches in bytes, and its limit.
         added_bytes: the total size of all batches that were ever added.
     """

@@ -48,8 +48,10 @@ class RemoteReceiver:
     """The state of one subscriber in a feed.
 
     Attributes:
+        id: identifies the receiver in frames; each offer has a new one.
         has_joined, is_reached: whether the receiver has answered the offer, and whether it has reported a probe.
         first_frame: the number of the receiver's first frame; None until it is admitted.
+        is_started: whether the receiver has been sent the number of the datagram in which that frame begins.
         received, heard: the values from the latest `ReceiverReport`.
         delaying_ticks: the ticks during which the receiver delayed the others, minus those during which it did not.
         awaits_backlog: set by the owner while the feed is behind, and the receiver's key waits behind a backlog.
