@@ -384,6 +384,19 @@ async def test_a_subscriber_that_blocks_in_every_iteration_gets_a_jobs_message(w
     assert mesh.received == ["one"]
 
 
+@pytest.mark.parametrize("how", ["blocked", "suspended"])
+@simulated
+async def test_a_member_on_a_slow_path_has_time_to_enter_when_it_resumes(world, how):
+    mesh = await Mesh(world).start(has_third=True)
+    world.delay(0.65, lambda packet, to: mesh.worker.host in (packet.sender, to))
+    await asyncio.sleep(20)
+    mesh.pause(how)
+    await asyncio.sleep(8)
+    await mesh.job(publish)
+    await asyncio.sleep(2)
+    assert mesh.received == ["one"]
+
+
 @simulated
 async def test_a_lossy_link_does_not_end_the_wait(world):
     mesh = await Mesh(world).start(has_third=False)
