@@ -20,9 +20,10 @@ waiting. The cases are:
 
 The time runs from the start of the sender's command until all receivers without a fault have the content, which is then
 compared with the source. The copies' time begins with the first 200 kB instead, and is divided by the time that the
-data alone takes on the link. Bytes are the sender's Ethernet frames of all protocols. The sender's CPU time includes
-its start, its hashing, and the kernel's delivery to the receivers, which virtual interfaces charge to it. Memory is the
-peak resident size of the sender and of a receiver; rsync has several processes, and so no such figures.
+data alone takes on the link, so headers make 1.04 the best possible. Bytes are the sender's Ethernet frames of all
+protocols. The sender's CPU time includes its start, its hashing, and the kernel's delivery to the receivers, which
+virtual interfaces charge to it. Memory is the peak resident size of the sender and of a receiver; rsync has several
+processes, and so no such figures.
 
 covey and uftp encrypt, and rsync sends one unencrypted copy to each daemon at once. uftp knows its receivers, and has
 large blocks, short timers, and buffers of 4 MiB if `net.core.rmem_max` allows. It has no flow control, so it runs at
@@ -33,6 +34,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import json
 import os
 import random
 import shutil
@@ -252,7 +254,7 @@ def _peak_memory(pid: int) -> int:
 
 
 def _bytes_sent(pid: int) -> int:
-    """Return what the host of a process has sent."""
+    """Return roughly what the host of a process has sent. That is cheap to poll, but omits most headers."""
     return int(Path(f"/proc/{pid}/net/dev").read_text().partition("eth0:")[2].split()[8])
 
 
@@ -297,6 +299,7 @@ class _Run:
         copies = [self._root / str(number) / _NAME for number in range(len(healthy))]
         receiver_cpu = sum(map(_cpu_time, healthy))
         sent_before = _bytes_sent(self._observer)
+        frames_before = self._frame_bytes()
         began = time.monotonic()
         sending_since = began
         memory = 0
@@ -327,7 +330,7 @@ class _Run:
         result = Result(
             ended - began,
             ended - sending_since,
-            _bytes_sent(self._observer) - sent_before,
+            self._frame_bytes() - frames_before,
             self._final_cpu_time(pid),
             (sum(map(_cpu_time, healthy)) - receiver_cpu) / len(healthy),
             memory,
@@ -339,6 +342,9 @@ class _Run:
         ):
             raise TimeoutError("a copy differs from the source")
         return result
+
+    def _frame_bytes(self) -> int:
+        return json.loads(self._sender.shell("tc -s -j qdisc show dev eth0"))[0]["bytes"]
 
     def _final_cpu_time(self, pid: int) -> float:
         """Return the sender's CPU time after giving it a moment to end, because only then do its children count."""

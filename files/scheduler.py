@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -73,6 +73,46 @@ class Receiver:
         self._on_order()
 
 
+class _Supply:
+    """What the responsive receivers can pass on, or soon will, during one round of planning.
+
+    Attributes:
+        load: the jobs that each source serves, apart from overdue ones.
+    """
+
+    def __init__(self, responsive: list[Receiver], typical_pace: float, now: float) -> None:
+        self.load = Counter[UUID]()
+        # On Wi-Fi, a block that is passed on would cross the air twice.
+        self._sources = [one for one in responsive if not one.is_on_wifi]
+        # A machine that has few blocks passes on what it can, to spare those that have many.
+        self._sources.sort(key=lambda one: one.have.bit_count())
+        self._blocks = {one.uuid: one.have for one in self._sources}
+        self._spread, self._common = in_one_and_in_several(self._blocks.values())
+        for receiver in responsive:
+            for job in receiver.jobs.values():
+                if now - job.started_at < _OVERDUE * typical_pace * job.weight:
+                    self.add(receiver, job)
+
+    def add(self, receiver: Receiver, job: _RunningJob) -> None:
+        """Count a job against its source, and its blocks as those of its receiver."""
+        self.load[job.source] += 1
+        if receiver.uuid in self._blocks:
+            self._blocks[receiver.uuid] |= job.blocks
+            self._common |= self._spread & job.blocks
+            self._spread |= job.blocks
+
+    def blocks_without(self, shunned: set[UUID]) -> tuple[int, int]:
+        """Return the blocks that at least one of the other sources has or awaits, and those that several do."""
+        if not shunned:
+            return self._spread, self._common
+        return in_one_and_in_several(blocks for uuid, blocks in self._blocks.items() if uuid not in shunned)
+
+    def free_sources(self) -> list[Receiver]:
+        """Return the sources that have a free slot, the least busy first."""
+        free = (one for one in self._sources if self.load[one.uuid] < SLOTS)
+        return sorted(free, key=lambda one: self.load[one.uuid])
+
+
 class Scheduler:
     """Keeps the sender's link for the blocks that no receiver has, and lets receivers supply all others.
 
@@ -125,23 +165,15 @@ class Scheduler:
         ]
         if not idle:
             return
-        # On Wi-Fi, a block that is passed on crosses the air twice.
-        sources = [one for one in responsive if not one.is_on_wifi]
-        timely = [
-            (receiver, job)
-            for receiver in responsive
-            for job in receiver.jobs.values()
-            if now - job.started_at < _OVERDUE * typical * job.weight
-        ]
-        load = Counter(job.source for _, job in timely)
+        supply = _Supply(responsive, typical, now)
+
+        def rank(receiver: Receiver) -> tuple[int, bool, int]:
+            # Slow machines come last, because they would take long to pass new blocks on.
+            return len(receiver.jobs), receiver.pace > _OVERDUE * typical, receiver.have.bit_count()
+
         for _ in range(SLOTS):
-            # The fastest machines come first, because they pass new blocks on soonest.
-            for receiver in sorted(
-                idle, key=lambda one: (len(one.jobs), one.pace > _OVERDUE * typical, one.have.bit_count())
-            ):
-                if len(receiver.jobs) < SLOTS and (job := self._assign(receiver, sources, timely, load, now)):
-                    timely.append((receiver, job))
-                    load[job.source] += 1
+            idle = sorted((one for one in idle if len(one.jobs) < SLOTS), key=rank)
+            idle = [one for one in idle if self._assign(one, supply, now)]
 
     def _cancel_hopeless(self, receiver: Receiver, typical: float, now: float) -> None:
         for number, job in receiver.jobs.items():
@@ -158,30 +190,27 @@ class Scheduler:
                 receiver.pace *= 2  # The receiver's own link may be the slow one.
                 receiver.order(Order(cancel=number))
 
-    def _assign(
-        self,
-        receiver: Receiver,
-        sources: list[Receiver],
-        timely: list[tuple[Receiver, _RunningJob]],
-        load: Counter[UUID],
-        now: float,
-    ) -> _RunningJob | None:
+    def _assign(self, receiver: Receiver, supply: _Supply, now: float) -> bool:
+        """Order a job for a receiver, and return whether there was a source for one."""
         wanted = self.manifest.all_blocks & ~receiver.have
         for job in receiver.jobs.values():
             wanted &= ~job.blocks
-        usable = {one.uuid: one for one in sources if receiver.shunned.get(one.uuid, now) <= now}
-        awaited = [job.blocks for fetcher, job in timely if fetcher.uuid in usable]
-        spread, common = in_one_and_in_several([one.have for one in usable.values()] + awaited)
-        if self.is_sender_free and load[self._sender] < SLOTS and wanted & ~spread:
-            return self._start(receiver, self._sender, wanted & ~spread, now)
-        # Rare blocks come first, and a machine that has few passes on what it can, to spare those that have many.
-        free = [one for one in usable.values() if load[one.uuid] < SLOTS]
-        free.sort(key=lambda one: (load[one.uuid], one.have.bit_count()))
-        for blocks in (wanted & ~common, wanted):
+        shunned = {uuid for uuid, until in receiver.shunned.items() if until > now}
+        for source, offered in self._offers(wanted, supply, shunned):
+            if offered:
+                supply.add(receiver, self._start(receiver, source, offered, now))
+                return True
+        return False
+
+    def _offers(self, wanted: int, supply: _Supply, shunned: set[UUID]) -> Iterator[tuple[UUID, int]]:
+        """Yield each free source with what it should supply, the best first."""
+        spread, common = supply.blocks_without(shunned)
+        if self.is_sender_free and supply.load[self._sender] < SLOTS:
+            yield self._sender, wanted & ~spread
+        free = [one for one in supply.free_sources() if one.uuid not in shunned]
+        for blocks in (wanted & ~common, wanted):  # Rare blocks come first.
             for source in free:
-                if offered := blocks & source.have:
-                    return self._start(receiver, source.uuid, offered, now)
-        return None
+                yield source.uuid, blocks & source.have
 
     def _start(self, receiver: Receiver, source: UUID, offered: int, now: float) -> _RunningJob:
         batches: list[list[int]] = []
