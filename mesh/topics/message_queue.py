@@ -243,7 +243,7 @@ class MessageQueue:
             try:
                 callback()
             except Exception as error:
-                self.drain_callbacks.append(callback)  # The next read retries it.
+                self.drain_callbacks.append(callback)  # Keep the callback, so that the next read retries it.
                 note("a subscription that is read again", error)
                 return
 

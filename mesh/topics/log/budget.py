@@ -111,7 +111,8 @@ class Budget:
         """Record that a piece for these viewers has delayed a consumer."""
         for viewer in filter(self._shares.__contains__, viewers):
             self._debts[viewer] += size / len(viewers)
-            # Until the next review, a viewer could send so many small messages that it would then pause for long.
+            # Stop the viewer as soon as it has used up its share. By the next review, it could otherwise have run up a
+            # debt that pauses it for long.
             if self._debts[viewer] > self._shares[viewer] * REVIEW_INTERVAL / 1e9:
                 self._indebted.add(viewer)
 

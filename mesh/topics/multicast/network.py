@@ -94,7 +94,8 @@ class SendingSockets:
 
     def _open(self, group: int) -> GroupSender:
         options = StreamOptions(multicast_loop=False, sndbuf=self._buffer_size)
-        # A datagram that the interface's queue dropped silently would have to be repaired for every receiver.
+        # Have the kernel report drops. A datagram that the interface's queue dropped silently would have to be repaired
+        # for every receiver.
         sender = GroupSender(_endpoint(self._interface, group), options, self._on_drained, reports_drops=True)
         sender.on_writable = self._adapt_buffer
         return sender

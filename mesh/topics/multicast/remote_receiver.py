@@ -216,7 +216,7 @@ class RemoteReceiver:
         if not self.is_reached:
             if self.has_joined:
                 self._unheard_ticks += 1
-            if is_admitted:  # The feed is waiting for its first report.
+            if is_admitted:  # The feed is waiting for this receiver's first report.
                 self._stalled_ticks += 1 / patience
         elif self.is_started:
             if self.heard < ack_mark:

@@ -140,7 +140,7 @@ class FeedSender:
             self._key_end = 0
         elif receiver.first_frame is not None:
             self._waiting.remove(receiver)
-        # Receivers that have not started get only the frames from their own first one on.
+        # If no receiver has started, discard the frames before the next one's first frame, which nobody will get.
         if not self._started:
             self.queue.discard(self._newcomer_frame)
         self._release()
@@ -300,7 +300,7 @@ class FeedSender:
         if self.is_current and self.queue.size > window * self.size:
             return unasked > window - MAX_PIECES
         if completed and completed[-1].size > tuning.LONG_FRAME_WINDOWS * window * self.size:
-            return True  # The next long frame then starts with a whole window.
+            return True  # Ask after a long frame, so that the next one starts with a whole window.
         step = min(window * 3 // 4, window - MAX_PIECES) if self.is_current else window // 2
         return unasked >= step or self._ticks >= self._ask_at
 

@@ -128,7 +128,7 @@ class Prospects:
         self._wait(uuid, prospect)
         if is_needed and prospect.patterns:
             if not self._is_solicited(uuid):
-                # This node may have been asking for the patterns that have now arrived.
+                # Restart the retries, which may have been asking for the patterns that have now arrived.
                 self._retries.stop(uuid)
             self._start_solicitation(uuid)
             return self._solicitation_for(uuid)
@@ -184,7 +184,8 @@ class Prospects:
             names = [*map(str.encode, (*self._log.recent.names(), *content.wills))]
         if _matches_any(prospect.patterns, names, prospect):
             return True
-        # A keeper may have stored what was forgotten while it was away.
+        # A keeper needs a connection for matching tombstones, because it may have stored what was forgotten while it
+        # was away.
         return bool(prospect.stored) and _matches_any(
             prospect.stored, [one.topic for one in content.tombstones.entries()], prospect
         )
@@ -210,7 +211,7 @@ class Prospects:
         for index, pattern in enumerate(prospect.patterns):
             self._index.add((uuid, index), pattern)
         if len(self._prospects) > self._prune_at:
-            # A node that was never reached has no exit, so nothing else would remove its patterns.
+            # Remove the prospects of unknown nodes. A node that was never reached has no exit that would remove them.
             for other in [other for other in self._prospects if not self._host.knows(other)]:
                 self._discard(other)
             self._prune_at = max(_MIN_PRUNED, 2 * len(self._prospects))

@@ -128,7 +128,7 @@ class WillConfirmation:
         """Return the nodes that have a cursor for a topic, or may be about to open one."""
         with_cursor = {owner.uuid for owner, _ in recipients_of(self._socket.log.topic(name))}
         opening = {uuid for uuid, session in self._recipients.sessions.items() if session.unopened}
-        # A node whose connection has broken may have subscribed since.
+        # Include the nodes whose connection has broken, because they may have subscribed to the topic since.
         return (
             with_cursor
             | opening
@@ -143,7 +143,8 @@ class WillConfirmation:
             return False
         if _has_undelivered(session):
             return True
-        # A busy or suspended program finds the last words in its kernel's buffer when it resumes.
+        # Stop waiting for a late answer once the subscriber's kernel has the last words. A busy or suspended program
+        # finds them there when it resumes.
         is_late = self._unanswered_for(multiplexer) >= timeouts.CONFIRMATION.at(
             self._host.round_trip(session.uuid)
         )

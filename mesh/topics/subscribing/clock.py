@@ -33,7 +33,8 @@ class PublisherClock:
         # best of three attempts.
         readings = [(precise_time_ns(), time.perf_counter()) for _ in range(3)]
         our_time, counter = max(readings, key=lambda reading: reading[0] - int(1e9 * reading[1]))
-        # Our clock may have been set between the readings, in either direction.
+        # Our clock may have been set between the readings, in either direction. The larger shift gives the earlier,
+        # safe time.
         return our_time - max(shift_before, self.shift), counter
 
     def compare(self, sent_at: int, theirs: int) -> None:
