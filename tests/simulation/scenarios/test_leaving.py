@@ -255,6 +255,7 @@ async def test_a_sealed_group_that_fails_to_open_leaves_only_what_it_joined(worl
     async def visit():
         async with covey.Node(secret=secret) as node, node.sealed_group("g") as group:
             await group.wait_members()
+            await asyncio.sleep(1)  # Otherwise a second copy of the keys may still be on its way.
             # Without the resident's keys, the second group is still opening when the time is up.
             with world.cut(visitor, [resident.host]), pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.1), node.sealed_group("g"):
