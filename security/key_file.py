@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import contextlib
+import errno
 import os
 import re
 import stat
@@ -18,6 +19,7 @@ from covey.system.shell import shell_command
 
 MAX_KEY_FILE = 65_536
 """Maximum size of a key file, in bytes."""
+_MAX_REREADS = 100
 _LEFTOVER = r"\..+\.[0-9a-f]{16}"
 
 
@@ -47,6 +49,8 @@ def read_key_file(
             if not (stat.S_ISREG(status.st_mode) or stat.S_ISFIFO(status.st_mode)):
                 raise KeyFileError(name, "not a regular file")
             content = _read_all(file, limit + 1)
+            if stat.S_ISREG(status.st_mode):
+                content = _reread_until_stable(file, content, limit + 1)
             if not content and stat.S_ISFIFO(status.st_mode):
                 raise KeyFileError(name, "not a regular file, but a pipe with no writer")
             text = text_of(name, content, limit)
@@ -84,6 +88,21 @@ def _read_all(file: FileIO, limit: int) -> bytes:
         else:
             content += chunk
     return content
+
+
+def _reread_until_stable(file: FileIO, content: bytes, limit: int) -> bytes:
+    """Return the first content that two consecutive reads agree on.
+
+    Secrets are written in place, so a single read can mix the old text with the new. Waiting for the writer's lock
+    instead would let a stopped process hang every node that starts.
+    """
+    for _ in range(_MAX_REREADS):
+        previous = content
+        file.seek(0)
+        content = _read_all(file, limit)
+        if content == previous:
+            return content
+    raise OSError(errno.EBUSY, "it keeps changing")
 
 
 def text_of(name: str, content: bytes, limit: int) -> str:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import os
 import pickle
 import stat
+from io import FileIO
 from pathlib import Path
 
 import pytest
@@ -49,6 +50,27 @@ def test_the_secret_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
         os.umask(before)
     assert stat.S_IMODE((tmp_path / "lab.secret").stat().st_mode) == 0o600
     assert (tmp_path / "lab.secret").read_text().splitlines()[1] == LINE
+
+
+def test_a_write_during_a_read_does_not_give_the_old_secret_the_new_ones_successor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "secret"
+    Secret.generate().save(path)
+    new = Secret.generate()
+    new.successor = Successor(bytes(32), 1000, 2000)
+    pending = [new]
+
+    class Overwritten(FileIO):
+        def read(self, size: int | None = -1) -> bytes:
+            chunk = super().read(size)
+            if pending:
+                path.write_bytes(pending.pop().text().encode())
+            return chunk
+
+    monkeypatch.setattr("covey.security.key_file.open", lambda fd, *_, **__: Overwritten(fd), raising=False)
+    loaded = Secret.load(path)
+    assert (loaded, loaded.successor) == (new, new.successor)
 
 
 def test_does_not_overwrite_by_default(tmp_path: Path) -> None:
