@@ -13,7 +13,7 @@ from covey.errors import KeyFileError
 from covey.util.logs import get_logger
 
 from .accounts import home_folder, invoking_uid, user_name
-from .own_folders import is_in_own_folders
+from .own_folders import config_folder, is_in_own_folders
 from .shell import shell_command
 
 _log = get_logger(__name__)
@@ -21,6 +21,8 @@ _GROUP_AND_OTHERS = 0o077
 _EXECUTABLE = 0o111
 _FS_GROUP_MODE = 0o660
 """The mode that Kubernetes gives a private file on a volume with `fsGroup`, at each start of a pod."""
+_FS_GROUP_FOLDER_BITS = stat.S_ISGID | stat.S_IRWXG
+"""The bits that Kubernetes adds to every folder on such a volume."""
 GROUP_SECRET_MODE = 0o440
 """The mode of a secret that root shares with one group."""
 SHARED_FOLDER_MODE = 0o2750
@@ -144,14 +146,18 @@ def why_writable_by_others(path: str, *, folders: bool = True) -> str:
     """Explain how other users could change or replace a file or directory, and how to fix it. Empty if they cannot.
 
     Like OpenSSH, it checks owners and modes, including those of all parent folders if `folders` is set. Always empty on
-    Windows.
+    Windows. On a volume with `fsGroup`, it takes the group's right to write away from this user's file.
 
     Raises:
         OSError: the file does not exist.
     """
     if sys.platform == "win32" or _is_read_only(path):
         return ""
+    volume_group = _volume_group(path)
     status = os.stat(path)
+    if status.st_gid == volume_group and status.st_uid == os.geteuid() and status.st_mode & stat.S_IWGRP:
+        os.chmod(path, stat.S_IMODE(status.st_mode) & ~stat.S_IWGRP)
+        status = os.stat(path)
     if not is_trusted(status.st_uid):
         return (
             f"it belongs to {_user(status.st_uid)}, who can change it; "
@@ -159,20 +165,39 @@ def why_writable_by_others(path: str, *, folders: bool = True) -> str:
         )
     if _is_writable_by_others(status):
         return f"other users can change it; fix it with: {shell_command('chmod', 'go-w', path)}"
-    if folders and (reason := _why_replaceable(path)):
+    if folders and (reason := _why_replaceable(path, volume_group)):
         return f"other users can replace it: {reason}"
     return ""
 
 
-def _why_replaceable(name: str) -> str:
-    """Name the parent folders in which other users can replace files, and how to fix that; empty if there are none."""
+def _volume_group(path: str) -> int | None:
+    """Return the group of the volume if a path is among this user's files and Kubernetes has applied `fsGroup` to them.
+
+    covey creates its configuration folder without access for the group, so a shared parent folder does not qualify.
+    """
+    if is_in_own_folders(path):
+        with suppress(OSError):
+            status = os.stat(config_folder())
+            if status.st_mode & _FS_GROUP_FOLDER_BITS == _FS_GROUP_FOLDER_BITS:
+                return status.st_gid
+    return None
+
+
+def _why_replaceable(name: str, volume_group: int | None = None) -> str:
+    """Name the parent folders in which other users can replace files, and how to fix that; empty if there are none.
+
+    Args:
+        volume_group: a group that may write to the folders, because a pod cannot change the root of its volume.
+    """
     reasons = []
     writable = []
     for folder in dict.fromkeys(_parents(name)):
         status = os.stat(folder)
+        is_sticky = status.st_mode & stat.S_ISVTX
+        is_on_volume = status.st_gid == volume_group and not status.st_mode & stat.S_IWOTH
         if not is_trusted(status.st_uid):
             reasons.append(f"{shell_command(folder)} belongs to {_user(status.st_uid)}")
-        elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:
+        elif _is_writable_by_others(status) and not (is_sticky or is_on_volume):
             writable.append(folder)
     if writable:
         command = shell_command("chmod", "go-w", *writable)

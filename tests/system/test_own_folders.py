@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -14,12 +15,14 @@ from covey.mqtt.bridge.identifier import default_client_id
 from covey.security.member_files import make_folder, secret_path
 from covey.security.own_secret import load_own_secret
 from covey.security.secret import Secret
+from covey.security.trust.authority import Authority
 from covey.system.files import create_if_missing
 from covey.system.own_folders import config_folder, state_path
 from covey.system.permissions import check_new_secret
 from covey.tools.web.page_token import PageToken, default_token_file
-from tests.accounts import ADA, GROUP, access, machine, root  # noqa: F401
+from tests.accounts import ADA, BOB, GROUP, access, machine, root  # noqa: F401
 from tests.marks import not_on_windows
+from tests.mesh.key_helpers import CertificateAuthority
 
 # ruff: noqa: F811
 
@@ -66,6 +69,32 @@ def test_files_stay_usable_after_kubernetes_has_applied_fs_group(machine, caplog
         with machine.user(ADA):
             assert use() == first
     assert caplog.text.count("other users can replace") <= 1
+
+
+@pytest.mark.parametrize("change", [None, "another owner", "everybody writes", "only the home is shared"])
+def test_an_authoritys_membership_stays_usable_after_fs_group_alone(machine, tmp_path, change):
+    home = machine.folder / "ada"
+    folder = home / ".config" / "covey" / "lab"
+    shutil.copytree(CertificateAuthority(tmp_path).member("robot").directory, folder)
+    for path in home.rglob("*"):
+        os.chown(path, ADA, ADA)
+    apply_fs_group(home)
+    os.chown(home, 0, GROUP)
+    home.chmod(0o2775)
+    if change == "another owner":
+        os.chown(folder / "membership", BOB, GROUP)
+    elif change == "everybody writes":
+        folder.chmod(0o2777)
+    elif change == "only the home is shared":
+        folder.parent.chmod(0o2700)
+        (folder / "membership").chmod(0o644)
+    with machine.user(ADA):
+        if change is None:
+            assert Authority(folder).name == "robot"
+            assert access(folder / "membership")[2] == 0o644
+        else:
+            with pytest.raises(KeyFileError, match=r"membership: .*can (change|replace) it"):
+                Authority(folder)
 
 
 @pytest.mark.parametrize(
