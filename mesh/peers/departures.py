@@ -33,23 +33,25 @@ _TIMEOUT = 0.3
 """Intervals in which an unconnected peer can refute its goodbye. Several pings fit into that, and a real exit may be
 this much late."""
 _OPEN_PORT_GRACE = 0.7
-"""Further intervals after which the goodbye is ignored if the peer's port is still open. A node that leaves closes its
-port within about a second (`Timings.leaving`)."""
+"""Intervals after `_TIMEOUT` at which a goodbye is ignored if the peer's port is still open. A node that leaves closes
+its port within about a second (`Timings.leaving`)."""
 _CLOSING = 0.1
-"""Intervals until a port that still greeted is probed again. It may be closing, and the exit waits for the result."""
+"""Intervals until the port of a peer that has said goodbye is probed again, if it still greeted. The port may be about
+to close, and the peer's exit waits for the result."""
 _MEMORY = 5.0
-"""Intervals after a goodbye in which the peer's end still confirms it. That outlasts the detection of a vanished peer.
-A longer time would let one forged goodbye suppress the last words of a later crash."""
+"""Intervals after a goodbye in which the peer's failure still counts as an orderly exit. That is longer than it takes
+to detect a vanished peer. A longer time would let one forged goodbye suppress the last words of a later crash."""
 _MAX_EARLY = 64
-"""Nodes that are remembered because their goodbye came before they entered. That race is rare and short, and anybody
-can send goodbyes in an open mesh."""
+"""Maximum number of nodes that are remembered because their goodbye came before they entered. That race is rare and
+short, and anybody can send goodbyes in an open mesh."""
 _MAX_IGNORED = 2048
-"""Nodes that are remembered because they have left, or belong to another mesh. Forgetting one costs only a needless
-attempt to connect."""
+"""Maximum number of nodes that are ignored because they have left, or belong to another mesh. Forgetting one costs only
+a needless attempt to connect."""
 _FORGEABLE = frozenset({"beacon", "etcd"})
 """Backends whose goodbyes anybody can send in an open mesh."""
 _EXPIRING = frozenset({"mdns", "etcd"})
-"""Backends whose goodbye may only mean that a record expired; it is ignored while the connection works."""
+"""Backends whose goodbye may only mean that a record has expired. Such a goodbye is ignored while the connection
+works."""
 _EXPULSIONS = frozenset[ExitReason](get_args(ExpulsionReason))
 FINAL_REASONS = frozenset[ExitReason]({"goodbye", "withdrawn", "replaced"}) | (_EXPULSIONS - {"new secret"})
 """A peer that has exited for one of these reasons is not looked for again."""
@@ -107,14 +109,16 @@ class Departures:
         is_certain = via != "mdns" and not is_forgeable
         state = ConnectionState.NONE if record is None else record.connection.state
         if via in _EXPIRING and state is ConnectionState.UP:
-            return is_certain  # The connection will show whether it has left.
+            return is_certain  # The connection will show whether the node has left.
 
         if record is not None and record.is_ready:
             if via == "mdns" and state is not ConnectionState.LOST:
-                return False  # A record that was not renewed in time proves nothing.
+                # An mDNS record that was not renewed in time does not prove that the node has left.
+                return False
             if _needs_verifying(record, via, is_forgeable=is_forgeable):
                 self.verify(uuid, now, is_withdrawn=is_withdrawn)
-                # The datagrams of a node that has certainly left are ignored, but its goodbye may still be among them.
+                # Returning True makes the caller ignore the node's datagrams. After a withdrawal, its goodbye may still
+                # be among them, so return False.
                 return is_certain and not is_withdrawn
 
         if is_forgeable and state is ConnectionState.NONE:
@@ -123,7 +127,7 @@ class Departures:
         return is_certain
 
     def _out_of_reach(self, record: PeerRecord, via: str, now: float) -> None:
-        """Handle a node that a backend has lost. That is final only for one that is reached over TIPC."""
+        """Handle a node that a backend can no longer reach. That is final only if the node is reached over TIPC."""
         if record.is_on_tipc:
             self._exit(record, "out of reach")
         elif via == "etcd" and not record.is_connected:
@@ -153,7 +157,7 @@ class Departures:
         leaving.has_said_goodbye = not is_withdrawn
         leaving.has_open_port = False
         if is_withdrawn and not record.is_connected:
-            # A closed port would confirm the end before a goodbye beacon is read, so there is no probe.
+            # Only wait, and do not probe: a closed port would confirm the withdrawal before a goodbye beacon is read.
             leaving.confirm_at = now + self._timings.last_messages
             self._detector.plan(record, leaving.confirm_at)
             return
@@ -173,7 +177,7 @@ class Departures:
         self._detector.plan(record, leaving.confirm_at)
 
     def topics_ended(self, uuid: UUID) -> None:
-        """Handle a publisher's final frame. Its exit then counts as a goodbye, even if those datagrams are lost."""
+        """Note a publisher's final frame, so that its exit counts as orderly even if its goodbye datagrams are lost."""
         if (record := self._records.get(uuid)) is not None:
             record.leaving.has_ended_topics = True
 
@@ -189,16 +193,16 @@ class Departures:
         if not leaving.is_verifying:
             return
         if leaving.is_withdrawn:
-            return  # The kernel has seen the node's end, so this was sent earlier.
+            return  # TIPC has reported the node's end, so this sign of life was sent before that.
         if ping < leaving.refuting_ping:
-            return  # This may have been sent before the goodbye.
+            return  # The reply is to an earlier PING, and may have been sent before the goodbye.
         _log.debug("%s (%s) has refuted its goodbye", record.uuid, record.name)
         leaving.confirm_at = inf
         leaving.refuting_ping = 0
 
     def probed(self, record: PeerRecord, found: Evidence, now: float) -> bool:
         """Handle the result of a probe; return False if it does not concern a goodbye."""
-        # The last messages of a connected peer may still be unread.
+        # A closed port confirms the goodbye only without a connection, on which last messages may still be unread.
         is_gone = found is Evidence.REFUSED and not record.is_connected
         if is_gone and self.is_leaving(record, now):
             self._confirm(record, now)
@@ -208,7 +212,8 @@ class Departures:
         if not leaving.is_verifying:
             return False
         if not leaving.is_probed:
-            return True  # The probe began earlier, and an open port refutes nothing.
+            # This goodbye is not verified by probes, so the probe began earlier, and an open port refutes nothing.
+            return True
         leaving.has_open_port = found in (Evidence.ACCEPTS, Evidence.GREETS)
         if found is Evidence.GREETS:
             leaving.reprobe_at = now + _CLOSING * self._interval(record)
@@ -221,7 +226,8 @@ class Departures:
         leaving = record.leaving
         if not leaving.is_verifying:
             return False
-        if record.speaks_covey:  # Its last messages and its GOODBYE may still be unread.
+        # Wait a moment, because the peer's last messages and its GOODBYE may still be unread.
+        if record.speaks_covey:
             leaving.confirm_at = min(leaving.confirm_at, now + self._timings.last_messages)
             self._detector.plan(record, leaving.confirm_at)
         else:
@@ -257,7 +263,7 @@ class Departures:
         return self.expects_messages(record, last_sign_at, now)
 
     def expects_messages(self, record: PeerRecord, last_sign_at: float, now: float) -> bool:
-        """Whether messages of a peer that has ended wait for this busy node, or keep coming on an open connection."""
+        """Whether an ended peer's messages are still unread at this node, or still arriving on an open connection."""
         host = self._detector.host
         if host.has_unread(record.uuid):
             return True
@@ -265,13 +271,14 @@ class Departures:
         return is_recent and host.has_incoming(record.uuid)
 
     def paused(self, record: PeerRecord, seconds: float, now: float) -> None:
-        """Give a peer more time to refute its goodbye, unless that was read only after this process's pause."""
+        """Extend a peer's time to refute its goodbye by the part of this process's pause that followed the goodbye."""
         record.leaving.confirm_at += min(seconds, now - record.leaving.said_at)
 
     def is_leaving(self, record: PeerRecord, now: float) -> bool:
         """Whether a peer has ended its topics, or its goodbye is being verified or seemed refuted only a moment ago.
 
-        Its last pings arrive on another socket and may be read after the goodbye, and a busy peer closes its port late.
+        A refutation may be false: the peer's last pings arrive on another socket and may be read after the goodbye, and
+        a busy peer closes its port late.
         """
         leaving = record.leaving
         if leaving.has_ended_topics or leaving.is_verifying:
@@ -321,11 +328,11 @@ class Departures:
             if record.connection.state is ConnectionState.UP:
                 return
             if not record.path.is_direct:
-                return  # It may be another machine behind NAT.
+                return  # The previous owner may be another machine behind NAT with the same address.
         if record.is_announcing:
             has_proved_address = record.is_ready and record.path.is_direct
             if not (has_proved_address and is_proven):
-                return  # The two may only seem to have the same address.
+                return  # The two nodes may only seem to have the same address.
         if self.is_leaving(record, now):
             self._exit(record, record.leaving.reason)
         else:
@@ -340,10 +347,12 @@ class Departures:
 def _needs_verifying(record: PeerRecord, via: str, *, is_forgeable: bool) -> bool:
     """Whether a peer's goodbye may be forged, or may have overtaken its last messages on its own connection."""
     if via == "tipc":
-        return record.speaks_covey  # Only a goodbye tells an orderly exit from a crash.
+        # TIPC reports crashes too, so wait for the goodbye that marks an orderly exit.
+        return record.speaks_covey
     if not record.is_connected:
         return is_forgeable
     if record.is_broken:
-        return record.speaks_covey  # Its last messages may still be unread on its connection to this node.
+        # The peer's last messages may still be unread on its connection to this node.
+        return record.speaks_covey
     may_have_overtaken = via == "beacon" and record.speaks_covey
     return is_forgeable or may_have_overtaken

@@ -38,15 +38,16 @@ class ProbePlan(Value):
     """How to probe a peer."""
 
     at_port: bool = True
-    """Whether to connect to its port, instead of requesting a dial-back."""
+    """Whether to connect to the peer's port, instead of requesting a dial-back."""
     asks_hubs: bool = True
     """Whether a closed port counts only if no hub knows the peer."""
     asks_peers: bool = False
     """Whether some peers that run a hub are used, besides this node's own hubs."""
     is_distant: bool = False
-    """Whether it is so far away that the hubs are asked while its port is being probed."""
+    """Whether the peer is so far away that the hubs are asked while its port is being probed."""
     is_silent: bool = False
-    """Whether datagrams show that it is silent. Only then does a timeout count, as TCP backs off too far under loss."""
+    """Whether datagrams show that the peer is silent. Only then does a probe's timeout count as a failure, because TCP
+    backs off too far under loss."""
 
 
 class Dialing:
@@ -60,7 +61,7 @@ class Dialing:
         self._host = host
 
     def keeps_to_hub(self, uuid: UUID) -> bool:
-        """Whether new connections with a peer prefer a hub, because their direct path has failed and may flap.
+        """Whether new connections with a peer prefer a hub, because the direct path has failed and may flap.
 
         `Finder` returns to that path once it has proved itself.
         """
@@ -90,7 +91,7 @@ class Dialing:
         return 0.0, head_start
 
     def take_dial_back(self, uuid: UUID) -> bool:
-        """Whether to request a dial-back now. Those to a reported node that has never answered back off."""
+        """Whether to request a dial-back now. Requests to a reported node that has never answered back off."""
         record = self._table.records.get(uuid)
         if record is None:
             return True
@@ -100,13 +101,14 @@ class Dialing:
         return self._retries.dial_back.take(uuid, self._host.clock())
 
     def may_repeat_dial_back(self, uuid: UUID, *, has_direct_failed: bool) -> bool:
-        """Whether to ask again. A newcomer may register at a hub long before the direct attempt times out."""
+        """Whether to request another dial-back. A new node may reach a hub long before the direct attempt times out."""
         return uuid not in self._table and not has_direct_failed
 
     def owner_query(self, uuid: UUID, last_direct_at: float) -> tuple[str, UUID, float] | None:
-        """Return the endpoint, owner and timeout of a query if a direct connection may lead to another node."""
+        """Return the endpoint, expected owner and timeout for asking who owns a port; None if no such check is
+        needed."""
         if not announces(uuid):
-            return None  # It would not answer the query.
+            return None  # A node that does not announce itself would not answer the query.
         record = self._table.records.get(uuid)
         if record is None or record.is_on_tipc:
             return None
@@ -120,12 +122,12 @@ class Dialing:
         """Whether a node is known to own the port of its endpoint now."""
         path = record.path
         if record.is_evasive:
-            return False  # It may have ended, and left the port to another node.
+            return False  # The node may have ended, and left the port to another node.
         if record.is_announcing and path.is_direct:
-            return True  # Its datagrams come from there.
+            return True  # The node's datagrams come from that address.
         if path.connections is not Route.DIRECT:
             return False
-        # A check has found it at that port, and it is still running if it waits for this connection.
+        # A port check has found the node there. It is still running if it has sent HELLO or has just dialed this node.
         return record.hello_size > 0 or self._host.clock() < path.dialed_us_at + timeout
 
     def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:
@@ -138,9 +140,9 @@ class Dialing:
             if record.is_on_tipc or "%" in record.endpoint:
                 continue  # Other members could not use this address.
             if MAILBOX in record.path.relays:
-                continue  # Its connections need a hub themselves.
+                continue  # The peer's connections need a hub themselves.
             if record.path.is_indirect and record.path.hub is not None:
-                continue  # Its port is unreachable, and its datagrams need a hub.
+                continue  # The peer's port is unreachable, and its datagrams need a hub.
             hubs.append((record, port))
         return hubs[:_MAX_HUBS]
 
@@ -151,7 +153,8 @@ class Dialing:
         record.path.connected(target, relay, is_direct=is_direct)
         now = self._host.clock()
         if not is_direct:
-            # Only a running process dials back. Without this, it could exit during the handshake.
+            # Count the dial-back as a sign of life, because only a running process makes one. Otherwise the peer could
+            # be declared dead during the handshake.
             self._detector.handle_indirect_ack(uuid, now)
             self._retries.check_port.add(uuid, now)
             if target == MAILBOX:
@@ -160,11 +163,11 @@ class Dialing:
                     self._detector.monitor(record, now)
         has_proved_presence = record.place is not None and record.speaks_covey
         if has_proved_presence and record.state is PeerState.SIGHTED:
-            self._table.enter(record, now)  # Only its port check has failed.
+            self._table.enter(record, now)  # The node lacked only a route, because its port check had failed.
         self._host.flush()
 
     def delayed(self, uuid: UUID) -> None:
-        """Handle a dial that takes long. The path may be slower than is known, and the timeouts must allow for that."""
+        """Measure the round trip to a node whose dial takes long, so that the timeouts allow for a slow path."""
         record = self._table.records.get(uuid)
         if record is not None and not record.is_evasive:
             self._announcer.time_round_trip(uuid, self._host.clock())
@@ -179,14 +182,15 @@ class Dialing:
         record.path.set_failure(error)
         has_answered = record.speaks_covey or record.hello_size > 0
         if uuid in self._retries.find and not has_answered:
-            self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
+            # `retries.find` plans the next attempt, so drop the record instead of letting its connection retry.
+            self._table.drop(record)
             self._host.flush()
         if isinstance(error, TimeoutError) and record.path.timing.recent > SLOW_RTT:
             return  # A timeout proves nothing if the path has turned out to be slow meanwhile.
         self._host.stop_expecting(uuid)
 
     def dial_back_failed(self, uuid: UUID) -> None:
-        """Let callers go on without a node whose port has failed before, unless its check may have been too short."""
+        """Stop waiting for a node whose port and dial-back have failed, unless a slow path may explain that."""
         record = self._table.records.get(uuid)
         if record is not None:
             # Without hubs, the failure says nothing about whether the node is running.
@@ -231,14 +235,16 @@ class Dialing:
     def plan_probe(self, record: PeerRecord) -> ProbePlan:
         """Return how to probe a peer now."""
         if not record.path.is_indirect:
-            # Every node probes a killed process. Its neighbours ask the hubs before they report it, so others need not.
+            # Every node probes a killed process, which would flood the hubs with lookups. The peer's neighbours ask the
+            # hubs before they report it, so a node that has a report does not ask again.
             is_first = record.is_watched or not record.silence.reporters
             is_distant = record.path.timing.distance > DISTANT_RTT
             asks_peers = not self._host.has_relays()
             return ProbePlan(asks_hubs=is_first, asks_peers=asks_peers, is_distant=is_distant)
 
         is_client = record in self._detector.ring.hub_clients
-        # Any other peer was met through this node's own hubs, and a partition can make dozens of them suspect.
+        # Ask peers that run a hub only about connected peers and this node's clients. Any other peer was met through
+        # this node's own hubs, and a partition can make dozens of those suspect at once.
         asks_peers = record.is_connected or is_client
         return ProbePlan(at_port=False, asks_peers=asks_peers, is_silent=self._is_known_silent(record))
 
@@ -248,19 +254,23 @@ class Dialing:
             return True
         is_pinged_directly = record.health.is_on_ring and record.path.hub is None
         if not is_pinged_directly:
-            return False  # It may not have been pinged by UDP at all.
+            return False  # The peer may not have been pinged by UDP at all.
         if record.is_off_link:
-            # Behind NAT, only the mapping to a hub is sure to be alive.
+            # Silence counts only for a client of this node's hub, because behind NAT, only the mapping to a hub is sure
+            # to be alive.
             return record in self._detector.ring.hub_clients
         return True
 
     def lookup_timeout(self, record: PeerRecord, foreign_rtts: list[float]) -> float:
-        """Return how long a closed port may await the word of the hubs, which may be stopped or out of reach."""
+        """Return how long to wait for the hubs' answer about a peer with a closed port.
+
+        Hubs may be stopped or distant.
+        """
         rtts = [hub.path.timing.rtt for hub in self._table.peers.values() if HEADER_HUB in hub.headers]
         return timeouts.HUB_LOOKUP.at(max([record.path.timing.rtt, *rtts, *foreign_rtts]))
 
     def is_lookup_conclusive(self, due: float) -> bool:
-        """Whether a failed lookup shows that a peer is dead. With stalled hubs it fails too, but only after `due`."""
+        """Whether a failed lookup shows that a peer is dead. One that fails after `due` may only mean stalled hubs."""
         if self._host.clock() < due:
             return True
         hubs = self._detector.hubs()

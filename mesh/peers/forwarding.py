@@ -3,8 +3,8 @@
 The hub monitors the members that it forwards for, and reports their failures to all of them. An idle node behind NAT
 therefore talks only to its hubs, however large the mesh is.
 
-A suspect peer is tried through every hub. That finds a path if the direct one has broken, and verifies the report of
-one hub independently of it.
+A suspect peer is queried through every hub. That finds a path if the direct one has broken, and verifies one hub's
+report through the others.
 """
 
 from __future__ import annotations
@@ -34,11 +34,12 @@ _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub. With less, a router that drops connections
 would make live peers exit. A dead peer that no hub reports stays this much longer."""
 _RESTART_TIME = 17.5
-"""Seconds for which peers outlast their hub's process: the 15 that `docs/internals/wire/failure-detection.md` allows
-for its restart, and some to reconnect."""
+"""Seconds for which the peers behind a hub are kept after the hub's process has ended.
+`docs/internals/wire/failure-detection.md` allows 15 s for the restart, and the rest is for reconnecting."""
 _JUST_HEARD = 2.5
-"""If a hub was heard within this many seconds of the end of its connection, its process has ended and may restart. A
-connection takes longer to time out. A peer that is still heard this long after that end has another path."""
+"""If a hub was heard within this many seconds before its connection ended, its process has ended and may restart; a
+network failure takes longer to end a connection. A peer that is still heard this long after the hub's end does not
+depend on that hub."""
 _STALL_TIME = 10.0
 """Seconds for which a hub may be stalled before its peers move to another one. An overloaded hub usually recovers, and
 a move costs queries for every pair. Meanwhile, their datagrams wait."""
@@ -46,9 +47,9 @@ _STALL_CHECK = 1.0
 """Seconds between checks of a stalled hub. `_STALL_TIME` and `_RELAY_GRACE` may be exceeded by this much."""
 _RELAY_GRACE = 2.0
 """Seconds for which a hub must stay evasive before the topics that it relays move to another one. A cable that is
-unplugged for two seconds should cost no reconnection, but messages wait meanwhile."""
+unplugged for two seconds should cause no reconnection, but a longer time would delay more messages."""
 _MAX_HUBS = 1024
-"""The exited hubs that are remembered. This only bounds the memory."""
+"""Maximum number of entries in `_exited_hubs`, which bounds the memory."""
 
 
 class _Restart(NamedTuple):
@@ -62,7 +63,7 @@ class Meetings(Protocol):
     """The part of `Finder` that meets nodes through hubs."""
 
     def not_met(self, uuid: UUID) -> None:
-        """Handle a node that no hub forwards to."""
+        """Handle a node that no hub could forward a query to."""
 
     def note_blocked(self, record: PeerRecord, now: float) -> None:
         """Record that a node's port is unreachable."""
@@ -101,15 +102,16 @@ class Forwarding(DatagramListener):
         self._is_monitored = False
         self._reconnected_at = -inf
         self._exited_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_HUBS)
-        """Hubs that have exited, whose gossip connection may take seconds longer to time out."""
+        """The hubs that have exited as peers. Their gossip connections may take seconds longer to time out, and must
+        not count as working meanwhile."""
         self._restarting: dict[UUID, _Restart] = {}
         self._stalled: set[UUID] = set()
         self._silent_relays: dict[UUID, float] = {}
-        """The evasive peers that relay topics, and when to move those."""
+        """The evasive hubs that relay topics, each with the time at which those topics move to another hub."""
         self._undeliverable: dict[UUID, None] = {}
 
     def close(self) -> bool:
-        """Say goodbye to the peers that are reached through hubs, and answer no more; return False if none is."""
+        """Send goodbyes through the hubs, and stop answering; return whether any peer is reached through a hub."""
         if self._has_left:
             return False
         self._has_left = True
@@ -136,11 +138,12 @@ class Forwarding(DatagramListener):
     def can_forward_to(self, uuid: UUID) -> bool:
         """Whether a node can be met through a hub."""
         if self.is_hub(uuid) or self.datagrams.is_client(uuid):
-            return False  # Nobody else monitors a hub and its client.
+            # A hub and its own client must monitor each other directly, because no other node does.
+            return False
         return bool(self.datagrams.hubs)
 
     def needs_relay(self, record: PeerRecord) -> bool:
-        """Whether a connection to a peer needs another node as its relay, even if that one has failed.
+        """Whether a connection to a peer needs another node as its relay, even if that relay has failed.
 
         A peer whose datagrams have arrived directly can usually connect to this node instead.
         """
@@ -154,7 +157,7 @@ class Forwarding(DatagramListener):
         self._announcer.query(uuid, Place.through(self._first_hub()), now, key)
 
     def _first_hub(self) -> UUID:
-        """Return the hub that all members try first. One that is no peer may have stalled."""
+        """Return the hub that all members try first: the lowest UUID, preferring peers, since others may be stalled."""
         hubs = self.datagrams.hubs.values()
         peers = [hub for hub in hubs if hub in self._table]
         if peers:
@@ -165,15 +168,15 @@ class Forwarding(DatagramListener):
         """Query a suspect peer through every hub, because only its direct path may have failed."""
         uuid = record.uuid
         if record.path.hub is not None:
-            return  # Its datagrams take a detour already.
+            return  # The peer's datagrams go through a hub already.
         if not self._announcer.is_present(uuid):
             return
         has_hubs = bool(self.datagrams.hubs)
         if record.path.is_indirect and not has_hubs:
-            return  # Its connections take a detour already, and no hub could forward its datagrams.
+            return  # The peer's connections are indirect already, and no hub could forward its datagrams.
         can_forward = has_hubs or self.datagrams.is_client(uuid)
         if not can_forward and not self._host.has_relays(besides=self._table.own):
-            return  # There is no other path.
+            return  # No hub offers another path to the peer.
         now = self._clock()
         is_due = self._announcer.retries.detour.take(uuid, now)
         if not is_due:
@@ -183,15 +186,15 @@ class Forwarding(DatagramListener):
         record.path.tried_hubs()
         if can_forward:
             self.query(uuid, None, now)
-        else:  # The hub of another mesh relays only connections.
+        else:  # The only hubs belong to another mesh, and relay connections but no datagrams.
             self._host.ask_hubs(uuid, partial(self._connect_by_relay, record), asks_peers=False)
 
     def _connect_by_relay(self, record: PeerRecord) -> None:
         """Move the connections of a suspect peer to a hub that has found it."""
         if not record.is_suspect:
-            return  # It has been heard meanwhile, or has exited.
+            return  # The peer has been heard meanwhile, or has exited.
         if record.path.is_indirect:
-            return  # They have been moved already.
+            return  # The peer's connections have been moved already.
         now = self._clock()
         self._finder.note_blocked(record, now)
         self._detector.handle_indirect_ack(record.uuid, now)
@@ -199,8 +202,9 @@ class Forwarding(DatagramListener):
         self._host.reach(record.uuid)
 
     def forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
-        """Send a datagram through hubs, preferably through this one."""
-        if not self._has_left:  # In an open mesh, a later ping would refute the goodbye.
+        """Send a datagram to a node through hubs, preferably through `hub`."""
+        # Send nothing after the goodbye, because in an open mesh a later ping would refute it.
+        if not self._has_left:
             self._forward(uuid, datagram, hub)
 
     def _forward(self, uuid: UUID, datagram: bytes, hub: UUID, *, is_goodbye: bool = False) -> None:
@@ -208,11 +212,12 @@ class Forwarding(DatagramListener):
         if record is not None and _needs_every_hub(record):
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
-                return  # No hub was left out.
+                return  # `send_copies` has sent the datagram through every hub.
         self.datagrams.send(uuid, datagram, hub, is_goodbye=is_goodbye)
 
     def _forward_goodbye(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
-        # A node that was only queried may be stopped, and a goodbye from every such sender would fill its buffer.
+        # Only nodes that have answered get the datagram marked as a goodbye. One that was merely queried may be
+        # stopped, and goodbyes from all its senders would fill its buffer.
         self._forward(uuid, datagram, hub, is_goodbye=self._announcer.is_present(uuid))
 
     def rerouted(self, hub: UUID | None) -> None:
@@ -238,14 +243,16 @@ class Forwarding(DatagramListener):
         elif state is PeerState.EVASIVE:
             self._handle_silence(uuid, now)
         elif reason not in (None, "restarted"):
-            # A node without a reason has never entered, and one that has restarted is back at once.
+            # Two cases are no real exits: without a reason, the node had never entered, and a restarted node is back at
+            # once.
             self._handle_exit(uuid, reason, now)
 
     def _handle_silence(self, uuid: UUID, now: float) -> None:
         if self.is_hub(uuid):
             self._stalled.add(uuid)
             if self.has_hub and uuid == self._first_hub():
-                self._finder.meet_again(now)  # The queries went to this hub, and another can take them.
+                # The open queries went to this silent hub, so repeat them through another.
+                self._finder.meet_again(now)
         if self._topics_through(uuid):
             self._silent_relays.setdefault(uuid, now + _RELAY_GRACE)
         self.wake_at = min(self.wake_at, now + _STALL_CHECK)
@@ -292,8 +299,9 @@ class Forwarding(DatagramListener):
         if record.uuid == hub or self.datagrams.is_client(record.uuid):
             return False  # A hub and its client need no other hub between them.
         if record.health.heard_at >= ended_at + _JUST_HEARD:
-            return False  # It has been heard without that hub.
-        # Peers fall back to UDP only when the last hub ends.
+            return False  # The peer has been heard since that hub ended, so it does not depend on the hub.
+        # Peers fall back to UDP only when the last hub ends. So this peer may have used the hub if no hub is left, or
+        # if one has connected only afterwards.
         return ended_at < self._reconnected_at or not self.has_hub
 
     def _leave_hub(self, hub: UUID, now: float) -> None:
@@ -305,17 +313,20 @@ class Forwarding(DatagramListener):
         if not self.has_hub:
             for record in orphans:
                 self._announcer.stop_forwarding(record.uuid)
-        # A peer behind NAT has to ping first, to open its mapping.
+        # Skip the peers that only UDP through a NAT would reach. They must ping first, to open their NAT's mapping.
         reachable = [record for record in orphans if record.path.hub or not record.path.is_indirect]
         self._detector.ping(reachable, now)
 
     def reconnected(self, hub: UUID) -> None:
-        """Ping the peers that had no connected hub, because reports about them may have been missed."""
+        """Handle a new connection to a hub: ping the peers that had no hub, as reports about them may have been
+        missed."""
         others = set(self.datagrams.hubs.values()) - {hub}
         now = self._clock()
-        self._reconnected_at = now  # Its other clients may take longer.
+        # The hub's other clients may take longer to reconnect, so `_give_up` waits for them from now on.
+        self._reconnected_at = now
         self._restarting.pop(hub, None)
-        # This may be the successor of a hub that has ended, so the peers of those get time to reconnect.
+        # This hub may be the restarted process of one that has ended, so give the peers of ended hubs `_RECONNECT_TIME`
+        # from now.
         self._restarting = {
             other: _Restart(restart.ended_at, max(restart.until, now + _RECONNECT_TIME))
             for other, restart in self._restarting.items()
@@ -330,7 +341,7 @@ class Forwarding(DatagramListener):
 
     @property
     def accepts_datagrams(self) -> bool:
-        """Whether this node announces itself."""
+        """Whether this node announces itself, and so answers forwarded datagrams."""
         return self._announcer.is_served
 
     @property
@@ -359,7 +370,10 @@ class Forwarding(DatagramListener):
             self._host.flush()
 
     def undeliverable(self, member: UUID) -> None:
-        """Note a datagram that no hub forwards. It is handled later, because the announcer may be sending it."""
+        """Note that no hub forwards to a member.
+
+        `handle_timeout` acts on that, as the announcer may still be sending.
+        """
         self._undeliverable[member] = None
         self.wake_at = self._clock()
         self._host.set_timer()
@@ -389,7 +403,7 @@ class Forwarding(DatagramListener):
                 continue
             is_last_hub = self.is_hub(hub) and not self.has_hub
             if is_last_hub:
-                continue  # It may just be overloaded, so it is kept until its connection times out.
+                continue  # The only hub may just be overloaded, so it is kept until its connection times out.
             self._stalled.remove(hub)
             self._leave_hub(hub, now)
 
@@ -425,26 +439,26 @@ class Forwarding(DatagramListener):
             self._finder.not_met(uuid)
             return
         if not record.is_left_to_hub:
-            return  # This node has evidence of its own.
+            return  # This node monitors the peer itself, and needs no conclusion from the hubs.
         if not record.is_suspect:
             return
         if record.silence.is_open and not record.path.is_indirect:
-            self._host.reach(uuid)  # It is running, and a direct connection needs no hub.
+            self._host.reach(uuid)  # The peer's port is open, so connect directly, which needs no hub.
             return
 
         self._detector.not_at_hub(record)
         if not record.is_evasive:
-            return  # It is suspect only because of a report, which is being verified.
+            return  # The peer is suspect only because of a report, which is being verified.
         if record.silence.reporters:
-            return  # It has been reported as unreachable already.
+            return  # The peer has been reported as unreachable already.
         since = max(record.health.suspected_at, self._reconnected_at)
         if now < max(since + _RECONNECT_TIME, self.kept_until(record)):
-            return  # It may still reconnect to a hub.
+            return  # The peer may still reconnect to a hub.
         has_udp_address = self._announcer.stop_forwarding(uuid)
         if not has_udp_address:
             self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)
 
 
 def _needs_every_hub(record: PeerRecord) -> bool:
-    """Whether another path may reach a suspect peer. None helps if its process is stalled."""
+    """Whether to send to a peer through all hubs: it is suspect, and not just stalled, which no path would cure."""
     return record.is_suspect and record.silence.report is not Suspicion.STALLED

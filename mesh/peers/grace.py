@@ -47,7 +47,7 @@ class GracePeriods:
         return self.stall_time_for(record.announced_expired)
 
     def stall_time_for(self, announced_expired: float) -> float:
-        """Return the same for a member that has announced these seconds of allowed silence."""
+        """Like `stall_time`, for a member that has announced `announced_expired` seconds of allowed silence."""
         return 2 * max(self._timings.expired, announced_expired)
 
     def applies_to(self, record: PeerRecord, now: float) -> bool:
@@ -58,7 +58,7 @@ class GracePeriods:
         """Return until when roaming or congestion may explain a peer's silence."""
         silent_since = record.health.silent_since
         allowed = self.allowed_silence(record)
-        # A peer that another member has heard was not silent, but that keeps it no longer than a stopped one.
+        # The allowed silence restarts when another member hears the peer, but never lasts beyond `stall_time`.
         excused_until = min(record.silence.indirect_ack_at + allowed, silent_since + self.stall_time(record))
         return max(silent_since + allowed, excused_until, self._congested_until(record))
 
@@ -68,6 +68,8 @@ class GracePeriods:
         interval = self._schedule.interval(record)
         published_at = self._published_at(record.uuid)
         if published_at <= silent_since + SUSPECT_AFTER * interval:
-            return -inf  # A machine that vanishes has usually published since its last datagram, too.
+            # Only frames that arrived well after the silence began count, because a machine that vanishes has usually
+            # published a little after its last datagram.
+            return -inf
         until = published_at + max(self._dead_after * interval, self.allowed_silence(record))
         return min(until, silent_since + self.stall_time(record))

@@ -31,7 +31,7 @@ class MembershipHost:
         """Drain the queued actions, events and datagrams, and set the timer. Every input ends with this call."""
 
     def set_timer(self) -> None:
-        """Only set the timer, in the middle of another input."""
+        """Only set the timer. Unlike `flush`, this may be called while another input is being handled."""
 
     # -- identity
 
@@ -54,7 +54,7 @@ class MembershipHost:
     # -- connections
 
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
-        """Connect to a port, report the error or None, and flush. With `owner`, another node's counts as closed."""
+        """Connect to a port, report the error or None, and flush. A port that is not `owner`'s counts as closed."""
 
     def check_path(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
         """Like `check_port`, but a path that loses full packets counts as closed too."""
@@ -75,7 +75,7 @@ class MembershipHost:
         return False
 
     def check_connection(self, record: PeerRecord) -> None:
-        """Send PING over a peer's connection, and replace that unless it is answered."""
+        """Send PING over a peer's connection, and replace the connection if no reply comes."""
 
     def reroute(self, record: PeerRecord, *, only_topics: bool = False) -> None:
         """Replace the connections to a peer whose port has become reachable or unreachable, or whose relay fails."""
@@ -87,7 +87,7 @@ class MembershipHost:
         """Connect to a peer that cannot connect to this node."""
 
     def has_relays(self, besides: UUID | None = None) -> bool:
-        """Whether any hub could relay a connection; with `besides`, another one that has registered this node."""
+        """Whether any hub could relay a connection. With `besides`, only other hubs that know this node count."""
         return False
 
     def is_hub_of(self, uuid: UUID) -> bool:
@@ -124,7 +124,7 @@ class MembershipHost:
         """Handle a known node's notice of one of the `OPAQUE_KINDS`. Raises ProtocolError if it is malformed."""
 
     def details_changed(self, uuid: UUID) -> None:
-        """Handle a peer's new details, which cause no event."""
+        """Handle a change of a peer's catalog details, which causes no event."""
 
     def replayed(self, source: str) -> None:
         """Handle a replayed announcement."""

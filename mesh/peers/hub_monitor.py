@@ -15,9 +15,10 @@ from .host import MembershipHost
 from .table import PeerTable
 
 _MAX_MEMBERS = 20_000
-"""As many as a hub forwards for (`discovery/relay/switchboard.py`)."""
+"""Maximum number of entries in `_served`; as many as a hub forwards for (`discovery/relay/switchboard.py`)."""
 _HANG_UP_TIME = 5.0
-"""Seconds after its exit within which a member's connection times out. It has been reported by then."""
+"""Seconds after a member's exit within which its connection to the hub times out. Such a hang-up needs no report,
+because the exit has been reported already."""
 
 
 class HubMonitor(SwitchListener):
@@ -58,7 +59,7 @@ class HubMonitor(SwitchListener):
             self._served.pop(member, None)
             self._detector.monitor(record, now)
             self._host.set_timer()
-        # Until a member whose UDP is blocked answers a query over TCP, no reports are sent to it or about it.
+        # Query a member whose UDP is blocked through the hub. Until it answers, no reports are sent to it or about it.
         is_unheard = announces(member) and not record.is_announcing
         if not is_unheard:
             return
@@ -95,7 +96,7 @@ class HubMonitor(SwitchListener):
     def report_to_clients(self, uuid: UUID, suspicion: Suspicion, recipients: Sequence[UUID]) -> list[UUID]:
         """Send a report over TCP to the recipients that this hub forwards for; return the other recipients."""
         if self._is_unmet(uuid) and self._datagrams.is_client(uuid):
-            return []  # It has reconnected since the report was planned.
+            return []  # The member has reconnected since the report was planned.
         monitored = {record.uuid for record in self._detector.ring.hub_clients}
         if monitored.isdisjoint(recipients):
             return list(recipients)

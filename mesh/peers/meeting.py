@@ -13,28 +13,28 @@ class Meeting(enum.StrEnum):
     """How far this node has come in meeting another one."""
 
     IDLE = "idle"
-    """Nothing is being tried: it is unknown, or waits for its next attempt."""
+    """Nothing is being tried: the node is unknown, or waits for its next attempt."""
     QUERIED = "queried"
-    """It is asked by datagram to prove its presence."""
+    """The node is asked by datagram to prove its presence."""
     CHECKING = "checking"
-    """Its port is being checked."""
+    """The node's port is being checked."""
     AT_HUB = "at hub"
-    """Its port is unreachable, so it is queried through a hub."""
+    """The node's port is unreachable, so it is queried through a hub."""
     BOTH = "at hub and checking"
-    """It is queried through a hub while its port is being checked."""
+    """The node is queried through a hub while its port is being checked."""
     CONNECTING = "connecting"
-    """It is being connected to, directly or by a dial-back, and enters with its HELLO."""
+    """The node is being connected to, directly or by a dial-back, and enters with its HELLO."""
     MET = "met"
-    """It is a peer."""
+    """The node is a peer."""
 
     @property
     def is_checking(self) -> bool:
-        """Whether a check of its port is under way."""
+        """Whether a check of the node's port is under way."""
         return self is _CHECKING or self is _BOTH
 
 
 class MeetingStep(enum.StrEnum):
-    """What changes `Meeting`."""
+    """The steps that change a `Meeting`."""
 
     QUERY = "it is queried"
     CHECK_PORT = "its port is checked"

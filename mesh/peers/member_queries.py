@@ -29,14 +29,15 @@ _BITS_PER_NODE = 32
 """Bits of the filter for each known node. A node sets one of them, so a query overlooks about 3% of the missing nodes,
 or more once the filter has reached `_MAX_BITS`."""
 _MAX_BITS = 3800
-"""The bits that fit into a datagram with the largest certificate."""
+"""Maximum size of the filter in bits, which fits into a datagram next to the largest certificate."""
 _EXTRA_BITS = 128
-"""Bits by which the size varies, so that the next query overlooks other nodes."""
+"""Bits by which the filter's size varies, so that successive queries overlook different nodes."""
 _REPEAT_AFTER = 30.0
 """Seconds before a reported node that has not become a peer is asked for again. Until then it is still being tried, and
 hints for unreachable nodes would crowd out the useful ones."""
 _MAX_HINTED = 16
-"""Nodes that are hinted at for one query. Each costs two datagrams, and the next query brings further ones."""
+"""Maximum number of nodes that are hinted at for one query. Each costs two datagrams, and the next query brings further
+ones."""
 _HINT_LIMIT = (8.0, 64.0)
 """Rate per second and burst of the pairs of hints that are sent, and of the hints that are accepted. A hint makes its
 receiver contact an address, so no member may cause any number of them. The burst serves four full queries."""
@@ -52,7 +53,7 @@ class MemberQueries:
         self._table = table
         self._announcer = announcer
         self._sink = sink
-        # Members that ask at the same time choose different peers.
+        # Start counting at this node's UUID, so that members that ask at the same time choose different peers.
         self._query_numbers = count(table.own.int)
         self._send_limit = TokenBucket(*_HINT_LIMIT)
         self._receive_limit = TokenBucket(*_HINT_LIMIT)
@@ -96,7 +97,7 @@ class MemberQueries:
         return known - moved
 
     def _candidates(self, *, is_selective: bool) -> list[PeerRecord]:
-        """Return the peers to ask. A hub would add nothing to its tuples, and a public peer knows the most members."""
+        """Return the peers to ask. Hubs are skipped, as they gossip all that they know; public peers know the most."""
         hubs = self._table.detector.hubs()
         is_present = self._announcer.is_present
         peers = [one for one in self._table.peers.values() if is_present(one.uuid) and not one.is_suspect]
@@ -116,7 +117,7 @@ class MemberQueries:
             return
         missing = [one for one in reversed(self._table.peers.values()) if not bits & _bit_of(one.uuid, size)]
         if asker.path.is_indirect:
-            # Two nodes that both need a hub from here seldom reach each other, so they come last.
+            # The asker is behind NAT or a firewall. It seldom reaches other nodes that are too, so those come last.
             missing.sort(key=lambda one: one.path.is_indirect)
         usable = (one for one in missing if not one.is_suspect and _is_routable(one.endpoint))
         for record in islice(usable, _MAX_HINTED):
@@ -149,10 +150,12 @@ class MemberQueries:
             return
         _log.debug("%s: member hint from %s at %s", uuid, notice.uuid, endpoint)
         if peer is None:
-            self._table.retries.find.add(uuid, now)  # No tuple will report it again if this attempt fails.
+            # Plan retries, because gossip will not report the node again if this attempt fails.
+            self._table.retries.find.add(uuid, now)
             self._sink(Sighting(uuid, "gossip", endpoint, key))
         elif place := udp_place(endpoint):
-            self._announcer.query(uuid, place, now)  # Only its own reply changes its address.
+            # Query the peer there, because only its own reply may change its address.
+            self._announcer.query(uuid, place, now)
 
 
 def _bit_of(uuid: UUID, size: int) -> int:

@@ -24,18 +24,19 @@ MAILBOX = 0
 TOPICS = 1
 """The relay protocol's numbers for the two connections to a node."""
 _MAX_SIGHTINGS = 4
-"""The endpoints at which a lost node is looked for. Each attempt tries all of them."""
+"""Maximum number of endpoints at which a lost node is looked for. Each attempt tries all of them."""
 _UDP_RETURNS = 2
-"""Two, because a datagram that is still on its way through the hub can undo the first return."""
+"""How often this node tries to move a peer's datagrams from a hub back to UDP. It takes two, because a datagram that is
+still on its way through the hub can undo the first move."""
 
 
 class Datagrams(enum.StrEnum):
     """How a node's datagrams arrive."""
 
     NONE = "none"
-    """They do not: it is lost or not met yet, or it is heard only over a connection."""
+    """No datagrams arrive: the node is lost or not met yet, or is heard only over a connection."""
     LINK = "link"
-    """By UDP, including its broadcasts."""
+    """Datagrams arrive by UDP, including the node's broadcasts."""
     UDP = "udp"
     HUB = "hub"
 
@@ -46,13 +47,13 @@ class Route(enum.StrEnum):
     UNKNOWN = "unknown"
     DIRECT = "direct"
     BLOCKED = "blocked"
-    """Its port is unreachable, so a connection will have to be dialed back or relayed."""
+    """The node's port is unreachable, so a connection will have to be dialed back or relayed."""
     DIAL_BACK = "dial-back"
     RELAYED = "relayed"
 
 
 class Cause(enum.StrEnum):
-    """What changes `Route`."""
+    """The events that change a `Route`."""
 
     PORT_OPEN = "its port is open"
     PORT_BLOCKED = "its port is unreachable"
@@ -87,39 +88,41 @@ class Path:
 
     meeting = Meeting.IDLE
     hub: UUID | None = None
-    """The hub that forwards its datagrams."""
+    """The hub that forwards the node's datagrams."""
     udp_returns = 0
-    """How often this node may yet move datagrams back that it has moved to a hub. Without a limit, the path flaps."""
+    """How many more times this node may move the datagrams from a hub back to UDP. Without a limit, the path would
+    flap."""
     connections = Route.UNKNOWN
     is_indirect = False
-    """Whether its port is unreachable."""
+    """Whether the node's port is unreachable."""
     was_open = False
-    """Whether its port has been open since it was met."""
+    """Whether the node's port has been open since it was met."""
     loses_full_packets = False
-    """Whether its port counts as unreachable because only small packets arrive there."""
+    """Whether the node's port counts as unreachable because only small packets arrive there."""
     relays: Mapping[int, Relay] = MappingProxyType({})
-    """The hub of each relayed connection, by target."""
+    """The hub of each relayed connection, by target (`MAILBOX` or `TOPICS`)."""
     reversed_targets: frozenset[int] = frozenset()
-    """The connections that it has dialed back. They may take any of its links, and stay there when its port opens."""
+    """The connections that the node has dialed back. They may use any of its links, and stay there when its port
+    opens."""
     failure: OSError | None = None
     """Why the last attempt to connect failed."""
     text = "none/unknown"
-    """Both states, as in `Peer.path`."""
+    """The states of the datagrams and the connections, as `Peer.path` shows them."""
 
     sightings: tuple[Sighting, ...] = ()
-    """One for each of its endpoints, the newest first."""
+    """One sighting for each of the node's endpoints, the newest first."""
     is_manual = False
-    """Whether the application has named it, so that no backend will report it again."""
+    """Whether the application has named the node, so that no backend will report it again."""
     on_link: Place | None = None
-    """Its address on the link, if it was last heard there."""
+    """The node's address on the link, if it was last heard there."""
     lost_at = -inf
-    """When it was last a peer."""
+    """When the node was last a peer."""
     reported_at = -inf
-    """When a backend or member last suggested that it is alive."""
+    """When a backend or member last suggested that the node is alive."""
     dialed_us_at = -inf
-    """When it last said that it is connecting to this node."""
+    """When the other node last said that it is connecting to this one."""
     dialed_back_at = -inf
-    """When it last answered a dial-back, directly or through a hub. The handshake follows."""
+    """When the node last answered a dial-back, directly or through a hub. The handshake follows."""
 
     def __init__(self, uuid: UUID) -> None:
         self.uuid = uuid
@@ -128,17 +131,17 @@ class Path:
 
     @property
     def is_direct(self) -> bool:
-        """Whether neither its datagrams nor its connections need help."""
+        """Whether neither the node's datagrams nor its connections need help."""
         return self.hub is None and not self.is_indirect
 
     @property
     def has_fallen_back(self) -> bool:
-        """Whether a hub relays its connections, or is about to, because their direct path has failed."""
+        """Whether a hub relays the node's connections, or is about to, because their direct path has failed."""
         needs_hub = bool(self.relays) or self.loses_full_packets
         return self.was_open and self.is_indirect and needs_hub
 
     def heard_by(self, datagrams: Datagrams, hub: UUID | None = None) -> None:
-        """Record how its datagrams arrive now."""
+        """Record how the node's datagrams arrive now."""
         if (datagrams, hub) == (self.datagrams, self.hub):
             return
         _log.debug("%s: datagrams %s -> %s %s", self.uuid, self.datagrams, datagrams, hub or "")
@@ -150,7 +153,7 @@ class Path:
         self._describe()
 
     def change(self, cause: Cause) -> None:
-        """Follow the transition table."""
+        """Change `connections` as `_TRANSITIONS` prescribes for a cause."""
         state = _TRANSITIONS[cause][_COLUMNS[self.connections]]
         if cause is Cause.PORT_OPEN:
             self.failure = None
@@ -165,7 +168,7 @@ class Path:
             self._describe()
 
     def attempt(self, attempt: MeetingStep) -> None:
-        """Follow the table of `meeting.py`."""
+        """Advance `meeting` by one step of the table in `meeting.py`."""
         stage = after(self.meeting, attempt)
         if stage is not self.meeting:
             _log.debug("%s: meeting %s -> %s: %s", self.uuid, self.meeting, stage, attempt)
@@ -175,7 +178,7 @@ class Path:
         self.text = f"{self.datagrams}/{Route.RELAYED if self.relays else self.connections}"
 
     def connected(self, target: int, relay: Relay | None, *, is_direct: bool) -> None:
-        """Record the route of a new connection. Only the mailbox's decides how later ones are tried."""
+        """Record the route of a new connection. Only the mailbox's route decides how later ones are tried."""
         self.failure = None
         if relay != self.relays.get(target):
             hub = None if relay is None else (relay.uuid or relay.host)
@@ -197,36 +200,36 @@ class Path:
         self._describe()
 
     def switched(self) -> None:
-        """Record that all its connections are being replaced by ones to an open port."""
+        """Record that all connections to the node are being replaced by ones to an open port."""
         self.reversed_targets = frozenset()
         self.change(Cause.PORT_OPEN)
 
     def lost_full_packets(self) -> None:
-        """Record that connections must avoid its port, although their handshakes succeed there."""
+        """Record that connections must avoid the node's port, although their handshakes succeed there."""
         self.loses_full_packets = True
 
     def set_failure(self, failure: OSError | None) -> None:
-        """Record the result of an attempt to connect. It changes no state, because the node may just be dead."""
-        # A traceback would keep the attempt's frames and socket alive.
+        """Record the result of an attempt to connect. The route is unchanged, because the node may just be dead."""
+        # Drop the traceback, which would keep the attempt's frames and socket alive.
         self.failure = None if failure is None else failure.with_traceback(None)
 
     def tried_hubs(self) -> None:
-        """Record that this node has queried it through hubs because it was silent."""
+        """Record that the node was queried through hubs because it was silent."""
         self.udp_returns = _UDP_RETURNS
 
     def uses(self, hub: UUID) -> bool:
-        """Whether a hub carries its datagrams or one of its connections."""
+        """Whether a hub carries the node's datagrams or one of its connections."""
         return self.hub == hub or any(relay.uuid == hub for relay in self.relays.values())
 
     def is_only_through(self, hub: UUID) -> bool:
-        """Whether a hub carries its datagrams and all of its connections."""
+        """Whether a hub carries the node's datagrams and all of its connections."""
         if self.hub != hub:
             return False
         needs_relay = self.connections in (Route.BLOCKED, Route.RELAYED)
         return needs_relay and all(relay.uuid == hub for relay in self.relays.values())
 
     def close(self) -> None:
-        """Handle the removal of its record."""
+        """Reset the path, because the node's record is being removed."""
         self.was_open = False
         self.loses_full_packets = False
         self.relays = {}
@@ -236,25 +239,25 @@ class Path:
         self.change(Cause.LOST)
 
     def sighted(self, sighting: Sighting) -> None:
-        """Add an endpoint at which to look for it."""
+        """Add an endpoint at which to look for the node."""
         others = [other for other in self.sightings if other.endpoint != sighting.endpoint]
         brief = Sighting(self.uuid, sighting.via, sighting.endpoint, sighting.public_key)
         self.sightings = (brief, *others)[:_MAX_SIGHTINGS]
         self.is_manual |= sighting.via == "manual"
 
     def reported(self, now: float) -> None:
-        """Record a hint that it is alive."""
+        """Record a hint that the node is alive."""
         self.reported_at = now
 
     def dialed_us(self, now: float) -> None:
-        """Record that it is connecting to this node."""
+        """Record that the other node is connecting to this one."""
         self.dialed_us_at = now
 
     def lost(self, on_link: Place | None, now: float) -> None:
-        """Record that it has exited without a goodbye."""
+        """Record that the node has exited without a goodbye."""
         self.on_link = on_link
         self.lost_at = now
 
     def dialed_back(self, now: float) -> None:
-        """Record that it has answered a dial-back for its mailbox."""
+        """Record that the node has answered a dial-back for its mailbox."""
         self.dialed_back_at = now

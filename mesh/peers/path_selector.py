@@ -36,17 +36,17 @@ from .table import PeerTable
 _log = get_logger(__name__)
 _DAMPING_TIMES = (8.0, 11.0, 11.0, 11.0, 11.0, 11.0, 30.0, 60.0, 120.0)
 """Seconds for which a path must work before traffic moves, by how many moves in a row have failed soon afterwards.
-Up to five failures let it move within 15 s, because somebody who tries a cable pulls it a few times."""
+After up to five failures, traffic still moves within 15 s, because somebody who tries a cable pulls it a few times."""
 _LASTING = 30.0
 """Seconds after which a move counts as a success. A path that works this long was worth the reconnections."""
 _FORGET_AFTER = 120.0
 """Seconds without an answer after which failed moves no longer count. A link that is away so long does not flap."""
 _FIRST_CHOICE = 3.0
-"""Seconds after meeting a peer in which traffic moves at once. Chance has chosen the first path."""
+"""Seconds after meeting a peer in which traffic moves without damping, because the first path was chosen by chance."""
 _PROBE_INTERVAL = 0.5
 """Seconds between probes of an address that answers or is wanted. `_MAX_GAP` spans two of them."""
 _MAX_GAP = 1.25
-"""Seconds without an answer after which a path has to prove itself again. This forgives one lost probe."""
+"""Seconds without an answer after which a path's damping time starts again. One lost probe is tolerated."""
 _POLL_INTERVAL = 2.0
 """Seconds between probes of a silent address, and between checks of a port. It trades idle traffic against the time
 until a new cable is noticed, and is short next to the damping time."""
@@ -55,18 +55,21 @@ _ROUTE_INTERVAL = 3.0
 one peer's route has changed, and each look costs a system call for every such peer."""
 _POLL_TIME = 300.0
 _SLOW_POLL_INTERVAL = 60.0
-"""An address that has been silent for this long is probed at this interval. The peer has probably given it up."""
+"""An address that has been silent for `_POLL_TIME` seconds is probed only every `_SLOW_POLL_INTERVAL` seconds, because
+the peer has probably given it up."""
 _PATIENCE = 15.0
 """Seconds beyond the damping time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`. A
 firewall probably blocks its port, and two probes a second would otherwise go on for ever."""
 _ESCAPE_TIME = 60.0
-"""Seconds for which a path in use counts as losing full packets. If it still does, the next stall shows that."""
+"""Seconds for which a path in use counts as losing full packets. If the path still loses them afterwards, the next
+stalled connection shows that."""
 _MAX_CANDIDATES = 8
-"""Addresses that are tracked for one peer. Few hosts share more links with another, and each address costs probes."""
+"""Maximum number of addresses that are tracked for one peer. Few hosts share more links with another, and each address
+costs probes."""
 
 
 class _Cost(NamedTuple):
-    """The kinds of link at the two ends of a path. Both nodes arrive at the same, and the lower one is better."""
+    """The kinds of link at the two ends of a path. Both nodes compute the same cost, and lower is better."""
 
     worse: LinkKind
     better: LinkKind
@@ -86,11 +89,11 @@ class _Candidate:
         self.probed_at = -inf
         self.answered_at = -inf
         self.working_since = inf
-        """Since when it has answered without a gap."""
+        """Since when the address has answered without a gap."""
         self.port_checked_at = -inf
         self.is_port_open = False
         self.wanted_at = -inf
-        """When the peer last said that this path is better for it."""
+        """When the peer last said that it prefers this path."""
         self.rests_until = -inf
 
     def is_working(self, now: float) -> bool:
@@ -136,16 +139,17 @@ class _Choice:
     def __init__(self) -> None:
         self.candidates: BoundedTable[str, _Candidate] = BoundedTable(_MAX_CANDIDATES)
         self.local_kinds: dict[str, LinkKind] = {}
-        """For each address in use, the worst link that has led to it. A connection stays there when routes improve."""
+        """For each address in use, the worst kind of link that the route to it has taken. A connection stays on its
+        link when routes improve."""
         self.cost = _BEST
         """The cost of the path in use."""
         self.lossy_address = ""
-        """An address in use to which full packets are lost."""
+        """An address in use that loses full-sized packets; empty if there is none."""
         self.lossy_until = -inf
         self.reviewed_at = -inf
         self.moved_at = -inf
         self.histories: defaultdict[_Cost, _History] = defaultdict(_History)
-        """Wi-Fi that flaps says nothing about a cable, so each cost has its own."""
+        """The history of moves for each cost. They are separate, because flapping Wi-Fi says nothing about a cable."""
 
     def add(self, place: Place, now: float) -> _Candidate:
         """Return the candidate for an address, creating it if necessary."""
@@ -192,10 +196,12 @@ class PathSelector:
         if choice.cost > _BEST and record.path.is_direct:
             self._add_known_addresses(record, choice, now)
             if record.is_off_link:
-                # No broadcast tells of a better route to it. All such peers share a wake-up.
+                # No broadcast reveals a better route to a peer beyond the link, so poll. The time is rounded, so that
+                # all such peers share a wake-up.
                 due = (now // _ROUTE_INTERVAL + 1) * _ROUTE_INTERVAL
         elif record.path.reversed_targets and not record.path.is_indirect:
-            due = now + _POLL_INTERVAL  # Its port is open, and its datagrams are about to leave the hub.
+            # The peer's port is open, and its datagrams are about to leave the hub.
+            due = now + _POLL_INTERVAL
         if is_escaping:
             due = min(due, choice.lossy_until)
         preference = PathFlag.BETTER | PathFlag.ESCAPING if is_escaping else PathFlag.BETTER
@@ -231,7 +237,7 @@ class PathSelector:
             self.review(uuid, now)
 
     def probed(self, uuid: UUID, place: Place, flags: PathFlag, now: float) -> None:
-        """Answer a peer's probe, and move along with it."""
+        """Answer a peer's probe of a path, and move to that path if the peer does."""
         record = self._table.peers.get(uuid)
         choice = self._choices.get(uuid)
         if record is None or choice is None:
@@ -281,9 +287,10 @@ class PathSelector:
         is_due = now >= damping_ends_at or now < record.met_at + _FIRST_CHOICE or is_escaping
         if not is_due or cost >= choice.cost:
             return
-        # A peer that wants this path may only have a longer damping time.
+        # A peer that wants this path but has not agreed yet may only have a longer damping time.
         may_agree_later = candidate.is_port_open and candidate.is_wanted(now)
-        # A peer that cannot reach this node's port there never agrees. This node's own connections still escape.
+        # A peer that cannot reach this node's port on the new path never agrees. To escape a lossy path, this node then
+        # moves its own connections anyway.
         moves_alone = is_escaping and now >= damping_ends_at
         if candidate.is_port_open and (PathFlag.AGREED in flags or moves_alone):
             moving = PathFlag.MOVING | PathFlag.ESCAPING if is_escaping else PathFlag.MOVING
@@ -331,7 +338,7 @@ class PathSelector:
             )
         is_untried = not (record.path.is_direct or record.path.has_fallen_back)
         if is_untried and address == _address_in(record.endpoint):
-            return _INDIRECT  # `Finder` checks whether its port opens.
+            return _INDIRECT  # The address counts as indirect until `Finder` has found its port open.
         return _cost_between(local_kind, record, address)
 
     def _cost_in_use(self, record: PeerRecord, choice: _Choice) -> _Cost:
@@ -363,7 +370,7 @@ class PathSelector:
             candidate.probed_at = now
             place = candidate.source
             if not place.host.startswith("fe80:"):
-                # It has to take the route that connections will take.
+                # Do not bind the probe to an interface, so that it takes the route that connections will take.
                 place = Place(place.host, place.port, "", 0)
             self._announcer.send_path_probe(uuid, place, PathFlag(0) if is_resting else flags, now)
         return candidate.probe_due(now)

@@ -11,10 +11,11 @@ from math import inf
 from covey.util.timeouts import SLOW_RTT
 
 DISTANT_RTT = 0.1
-"""Seconds of a round trip above which it noticeably delays the verdict on a peer. That is a sixth of a probe's timeout.
-A LAN stays far below it, and so is spared the extra measurements."""
+"""The round trip, in seconds, above which a peer's distance noticeably delays the detection of its death. That is a
+sixth of a probe's timeout. A LAN stays far below it, and so is spared the extra measurements."""
 _RTT_SAMPLES = 8
-"""Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
+"""The number of recent round trips that are kept. The fastest counts, because a loss or a busy peer prolongs single
+ones."""
 MAX_RTT = 4.0
 """Seconds at which a sample is capped. Timeouts are multiples of the round trip, so an outage must not count as one."""
 
@@ -24,29 +25,32 @@ class PathTiming:
 
     round_trips: tuple[float, ...] = ()
     connect_time = 0.0
-    """The seconds that its last direct connection took, which is the only measurement where no datagram passes."""
+    """The seconds that the last direct connection took to open. This is the only measurement on a path that carries no
+    datagrams."""
     _kernel_rtt = 0.0
-    """The kernel's round trip of the last connection that was not slow. Queries that cross give no sample, and the
-    reply to an earlier datagram gives one that is too short."""
+    """The kernel's round trip on the last connection, unless that was slow. It backs up the datagrams' samples: queries
+    that cross give none, and the reply to an earlier datagram gives one that is too short."""
     timed_at = -inf
     """When a round trip was last measured, or asked for."""
     fastest = 0.0
-    """Its fastest recent round trip."""
+    """The fastest of the recent round trips."""
     rtt = 0.0
-    """The same once there are two, since the first query is often lost or meets an overload."""
+    """Like `fastest`, but 0 until there are two samples, since the first query is often lost or meets an overload."""
 
     @property
     def recent(self) -> float:
-        """Its current round trip, for timeouts. The slowest sample never counts, as a lost query prolongs one."""
+        """The current round trip, for timeouts. The slowest sample never counts, as a lost query prolongs one."""
         latest = min(self.round_trips[:2], default=self.connect_time)
         if latest < SLOW_RTT or len(self.round_trips) < 2:
             return max(latest, self._kernel_rtt)
-        # A full queue drains whenever TCP backs off, and fills again within one handshake.
+        # On a slow path, use the second slowest sample. Fast ones mislead, because a full queue drains whenever TCP
+        # backs off, and fills again within one handshake.
         return sorted(self.round_trips)[-2]
 
     @property
     def typical(self) -> float:
-        """Its median round trip, once there are two. A reply to an earlier broadcast can make one seem too short."""
+        """The median round trip; 0 with fewer than two samples, as a reply to an earlier broadcast can seem too
+        fast."""
         if len(self.round_trips) < 2:
             return 0.0
         return sorted(self.round_trips)[(len(self.round_trips) - 1) // 2]
@@ -70,17 +74,17 @@ class PathTiming:
 
     @property
     def may_be_slow(self) -> bool:
-        """Whether its only measurement is slow. The failure detector then still uses a LAN's times."""
+        """Whether the only measurement is slow. The failure detector then still uses a LAN's times."""
         return not self.rtt and self.recent > SLOW_RTT
 
     @property
     def is_slow(self) -> bool:
-        """Whether it is confirmed to be slow."""
+        """Whether the path is confirmed to be slow."""
         return self.rtt > SLOW_RTT
 
     @property
     def distance(self) -> float:
-        """The seconds of a reply that the path explains. A single slow sample explains none, as it may be overload."""
+        """The seconds of a reply's delay that are due to the path. One slow sample may be overload, and counts as 0."""
         if self.fastest > SLOW_RTT:
             return self.rtt
         return max(self.fastest, self._kernel_rtt)
@@ -91,7 +95,7 @@ class PathTiming:
         return len(self.round_trips) == _RTT_SAMPLES
 
     def accepted_after(self, seconds: float) -> None:
-        """Record how long its port has taken to accept a connection."""
+        """Record how long the node's port has taken to accept a connection."""
         self.connect_time = min(seconds, MAX_RTT)
 
     def timed(self, seconds: float | None, now: float) -> None:
@@ -99,7 +103,9 @@ class PathTiming:
         self.timed_at = now
         if seconds is None:
             return
-        if self.is_timed:  # The kernel may have measured a queue, but a first sample may be too short.
+        # Lower the kernel's value, which may include a queue. The first sample is not used for that, because it may be
+        # too short.
+        if self.is_timed:
             self._kernel_rtt = min(self._kernel_rtt, seconds)
         self.round_trips = (min(seconds, MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
         self.fastest = min(self.round_trips)
@@ -113,7 +119,8 @@ class PathTiming:
         if self.rtt:
             return  # The path's round trip is confirmed already.
         if self.fastest > DISTANT_RTT:
-            # The only sample is too short if it was the reply to a broadcast, or to a query for the port's last owner.
+            # Discard the only sample. It is too short if it timed the reply to a broadcast, or to a query for the
+            # port's previous owner.
             self.round_trips = ()
         self.timed(seconds, now)
         self.rtt = self.fastest

@@ -16,7 +16,7 @@ PROBE_TIMEOUT = 0.6
 """Intervals until a probe fails. A TCP handshake takes a round trip, and an interval is at least 2.5 of those, so this
 allows for 1.5. Three probes must also end within the 4 s in which a vanished peer exits."""
 REPORTED_RETRY = 0.075
-"""Intervals between pings to a reported peer. It is longer than `RETRY`, because all nodes send them at once."""
+"""Intervals between pings to a reported peer. That is longer than `RETRY`, because all nodes send them at once."""
 _FIRST_RETRY = 0.15
 """Intervals after a routine ping until the next, so that a slow round trip seldom costs a second one."""
 _BRIEF_RETRY = 0.2
@@ -30,16 +30,17 @@ _MAX_FAST_PINGS = 100
 in a grace period, which may last for minutes."""
 _MAX_QUEUED_PINGS = 50
 _QUEUED_RETRY = 15.0
-"""After `_MAX_QUEUED_PINGS` pings through a hub, a stalled peer gets only one in this many intervals. It reads none of
-them, and its connection to the hub breaks once they fill its receive buffer."""
+"""After `_MAX_QUEUED_PINGS` pings through a hub, a stalled peer gets only one in this many intervals. The peer reads
+none of them, and its connection to the hub breaks once they fill its receive buffer."""
 _EARLY_PROBE_PINGS = 5
 """Pings after which a neighbour's port is checked, about halfway to `SUSPECT_AFTER`. Other nodes learn of a killed peer
 only from the report, and must verify that within the same 2 s. Earlier, ordinary loss would cause checks."""
 _EARLY_TIMEOUT = 0.2
-"""Intervals until that check ends. It only looks for a refusal, and should be over before the regular probe."""
+"""Intervals until the early check of a neighbour's port ends. That check only looks for a refusal, and should be over
+before the regular probe."""
 _INDIRECT_PROBES = 3
-"""Members that are asked whether they hear the peer. One may share the broken path or lose the datagram, and each
-further one costs two datagrams for every probe."""
+"""The number of members that are asked whether they hear a silent peer. One may share the broken path or lose the
+datagram, and each further one costs two datagrams for every probe."""
 
 
 class Pinger:
@@ -69,12 +70,14 @@ class Pinger:
         is_premature = len(silence.reporters) == 1 and now < news_at
         if not is_premature:
             self.probe_indirectly(record)
-        # The hub that reported a peer forwards nothing to it until it has heard it again.
+        # After reporting a peer, a hub forwards nothing to it until it hears the peer again, so further pings are
+        # useless.
         is_futile = bool(silence.reporters) and silence.pings > 1
         if not is_futile:
             self._actions.append(SendPing(record.uuid))
         if is_premature and self._schedule.delay:
-            return min(news_at, silence.deadline)  # The verdict does not wait for a slowed-down retry.
+            # During an overload, retries are far apart, and the verdict must not wait for the next one.
+            return min(news_at, silence.deadline)
         return self._retry_at(record, now, due)
 
     def _retry_at(self, record: PeerRecord, now: float, due: float) -> float:
@@ -85,14 +88,16 @@ class Pinger:
             retry_at = self._schedule.retry_at(now, delay)
         elif record.is_suspect or record.path.timing.is_slow:
             retry_at = now + delay
-        else:  # Otherwise each routine ping to a distant peer would be repeated before its reply can arrive.
+        else:
+            # Wait for the path's delay, or each routine ping to a distant peer would be repeated before its reply can
+            # arrive.
             retry_at = now + max(delay, record.path.timing.distance + self._schedule.delay + RETRY * interval)
         return min(max(due, retry_at), record.silence.deadline)
 
     def probe(self, record: PeerRecord, *, needs_port: bool) -> None:
         """Probe a peer's port; if it is evasive, also probe it indirectly."""
         if record.is_left_to_hub and not needs_port:
-            return  # The hub is asked with each ping instead.
+            return  # `ping` asks the peer's hub instead.
         # A TIPC peer has no TCP port, and the kernel reports its end anyway.
         if not record.is_on_tipc:
             self._actions.append(Probe(record.uuid, record.endpoint, probe_timeout(self._schedule, record)))
@@ -106,24 +111,24 @@ class Pinger:
         if not record.health.is_neighbour:
             return
         if record.is_suspect:
-            return  # It gets the regular probes.
+            return  # The peer gets the regular probes.
         if record.is_connected:
-            return  # Its death would break the connection.
+            return  # The peer's death would break the connection.
         if len(self._ring.members) <= len(self._ring.neighbours):
-            return  # Every member monitors it, so none waits for a report.
+            return  # Every member monitors the peer, so none waits for a report.
         timeout = _EARLY_TIMEOUT * self._schedule.interval(record)
         self._actions.append(Probe(record.uuid, record.endpoint, timeout))
 
     def probe_indirectly(self, record: PeerRecord) -> None:
         """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
         if record.path.hub is not None and not record.health.is_neighbour:
-            # A hub monitors it: the one that has reported it, or else the one that forwards for it.
+            # Ask the hub that monitors the peer: the one that has reported it, or else the one that forwards for it.
             hubs = (reporter for reporter in record.silence.reporters if isinstance(reporter, UUID))
             self._actions.append(SendIndirectProbe(next(hubs, record.path.hub), record.uuid))
             return
 
         around = self._ring.around(record.uuid) if record.health.is_on_ring else []
-        # With one to spare, the rotation below does not ask the same members every time.
+        # Take one member more than needed, so that the rotation below does not ask the same ones every time.
         others = [other for other in around if not other.is_evasive][: _INDIRECT_PROBES + 1]
         if len(others) < _INDIRECT_PROBES:
             alive = (other for other in self._records.values() if other.state is PeerState.ALIVE)
@@ -152,9 +157,9 @@ def _retry_delay(record: PeerRecord) -> float:
     if is_queueing and silence.pings >= _MAX_QUEUED_PINGS:
         return _QUEUED_RETRY
     if record.is_evasive and record.is_stalled:
-        return 1.0  # It will answer the pings that it has queued.
+        return 1.0  # A stalled peer will answer the queued pings when it resumes, so more would not help.
     if silence.pings >= _MAX_FAST_PINGS:
-        return 1.0  # So many are not lost by chance.
+        return 1.0  # So many pings are not lost by chance, so slow down.
     if _awaits_hub(record) and not silence.reporters:
         return 1.0  # The verdict waits for the hub's report, and not for pings.
     if is_forwarded:

@@ -57,7 +57,7 @@ class FailureReporter:
             self.tell_everyone(record.uuid, Suspicion.UNREACHABLE)
             return True
         if record.path.hub is not None:
-            return True  # Its hub reports it.
+            return True  # The peer's hub reports it.
         recipients = [other.uuid for other in self._ring.neighbours if other.state is PeerState.ALIVE]
         if recipients:
             self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
@@ -93,14 +93,15 @@ class FailureReporter:
     def _is_credible(self, record: PeerRecord, now: float) -> bool:
         """Whether this node's own network works; a node that hears nobody is probably the one that failed."""
         if record.silence.is_closed:
-            return True  # The refusal has arrived over that network.
+            return True  # The refusal of the probe has arrived, so this node's network works.
         silence = SUSPECT_AFTER * self._schedule.interval(record) + self._schedule.delay
         return now - self.heard_any_at < silence
 
     def tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
         """Report a peer by one broadcast on the link, and by unicast beyond it.
 
-        A hub's clients get the report even while they are evasive. It waits in their connection until they resume.
+        A hub's clients get the report even while they are evasive. The report waits in their connection until they
+        resume.
         """
         clients = self._ring.hub_clients
         others = [record for record in self._ring.members if not record.is_evasive and record not in clients]

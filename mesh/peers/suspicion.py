@@ -28,23 +28,24 @@ class Stage(enum.StrEnum):
     PINGED = "pinged"
     """A ping is unanswered."""
     REPORTED = "reported"
-    """Another member has reported it. It is pinged, and then probed."""
+    """Another member has reported the peer. It is pinged, and then probed."""
     BRIEF = "brief check"
-    """It is one of many that were reported at once. It is only pinged, as a second report would settle the matter."""
+    """The peer is one of many that were reported at once. It is only pinged, as a second report would settle the
+    matter."""
     PROBING = "probing"
-    """Its port is being probed."""
+    """The peer's port is being probed."""
     SILENT = "port silent"
-    """The last probe had no answer: its machine or the route is down."""
+    """The last probe had no answer: the peer's machine or the route is down."""
     STALLED = "port open"
-    """Its kernel accepts connections, but its program does not greet: it is stopped or busy."""
+    """The peer's kernel accepts connections, but its program does not greet: it is stopped or busy."""
     GREETING = "port greets"
-    """Its program greets on a new connection, so only datagrams or older connections are lost."""
+    """The peer's program greets on a new connection, so only datagrams or older connections are lost."""
     CLOSED = "port closed"
-    """Its port refuses connections, or has another owner: its process has ended."""
+    """The peer's port refuses connections, or has another owner: its process has ended."""
 
 
 class Step(enum.StrEnum):
-    """What changes `Stage`. A packet from the peer is not a step: it ends the silence, and the next starts at HEARD."""
+    """The steps that change a `Stage`. A packet from the peer is none: it ends the silence, and resets the stage."""
 
     PING = "it is pinged"
     REPORT = "it is reported"
@@ -97,41 +98,42 @@ class Silence(Struct, eq=False):
     verdict: Verdict | None = None
 
     pings: int = 0
-    """Unanswered pings."""
+    """The number of unanswered pings."""
     failed_probes: int = 0
     """Consecutive unanswered probes."""
     greetings: int = 0
-    """Probes that it has answered."""
+    """The number of probes that the peer has answered with a greeting."""
 
     report: Suspicion | None = None
-    """What other members have reported about it."""
+    """What other members have reported about the peer."""
     reporters: tuple[UUID | str, ...] = ()
     was_reported_by_us: bool = False
     has_hung_up: bool = False
-    """Whether its connections to the hubs have ended."""
+    """Whether the peer's connections to the hubs have ended."""
     broken_at: float = -inf
-    """When its connection to this node or to this node's hub broke."""
+    """When the peer's connection to this node or to this node's hub broke."""
     indirect_ack_at: float = -inf
-    """When another member last heard it."""
+    """When another member last heard the peer."""
 
     deadline: float = inf
-    """When it is declared dead, however inconclusive the probes are."""
+    """When the peer is declared dead, however inconclusive the probes are."""
     probe_at: float = inf
     report_stall_at: float = inf
 
     @property
     def is_open(self) -> bool:
-        """Whether its port was open at the last probe."""
+        """Whether the peer's port was open at the last probe."""
         return self.stage is _STALLED or self.stage is _GREETING
 
     @property
     def is_closed(self) -> bool:
-        """Whether its port was closed at the last probe."""
+        """Whether the peer's port was closed at the last probe."""
         return self.stage is _CLOSED
 
     def take(self, step: Step, uuid: UUID) -> None:
-        """Follow the transition table."""
+        """Change `stage` as `_TRANSITIONS` prescribes for a step."""
         stage = _TRANSITIONS[step][_COLUMNS[self.stage]]
-        if stage is not self.stage and stage is not _PINGED:  # Neighbours are pinged every second.
+        # PINGED is not logged, because neighbours are pinged every second.
+        if stage is not self.stage and stage is not _PINGED:
             _log.debug("%s: suspicion %s -> %s: %s", uuid, self.stage, stage, step)
         self.stage = stage

@@ -27,7 +27,8 @@ HELLO_BUDGET = 64 << 20
 would not bound the memory."""
 
 MAX_PEERS = 4096
-"""The peers with a connection. Each takes file descriptors, and in an open mesh anybody can pose as new ones."""
+"""Maximum number of peers with a connection. Each takes file descriptors, and in an open mesh anybody can pose as new
+ones."""
 
 TIPC = "tipc://"
 """The prefix of TIPC endpoints."""
@@ -46,7 +47,7 @@ class OwnNode(Value):
     topics_port: int | None = None
     """The port of the publisher (XPUB)."""
     headers: dict[str, str] = field(default_factory=dict)
-    """The headers of its HELLO. A protected node adds some while it runs."""
+    """The headers of this node's HELLO. A protected node adds some while it runs."""
     secret: bool = False
     cluster: ClusterEndpoints | None = None
     """The endpoints for peers in the same TIPC cluster; None outside of one."""

@@ -152,7 +152,7 @@ class IndirectAck(Value):
     id: ClassVar[int] = 12
     uuid: UUID
     age: float
-    """Seconds since then; milliseconds on the wire."""
+    """Seconds since the sender heard the node; milliseconds on the wire."""
 
 
 Message: TypeAlias = (
@@ -249,7 +249,7 @@ def _decode_hello(fields: Fields) -> Hello:
 
 
 def _decode_ping(fields: Fields) -> Ping:
-    # The mark of the session may follow, with or without the optional field.
+    # The frame may end with the four bytes of the session number, so the optional flag is detected by the length.
     has_flag = fields.left in (1, 1 + _U32.size)
     return Ping(fields.number(1) == 1) if has_flag else Ping()
 
@@ -286,7 +286,7 @@ def decode(frames: Sequence[bytes]) -> tuple[Message, int]:
     signature, number, version, sequence = _HEADER.unpack_from(first)
     if signature != SIGNATURE or version != VERSION:
         raise ProtocolError(f"not a ZRE version {VERSION} message: starts with {first[:4].hex()}")
-    if number == WhisperMessage.id:  # It has no fields.
+    if number == WhisperMessage.id:  # A whisper has no fields to decode.
         return WhisperMessage(tuple(frames[1:])), sequence
     decoder = _DECODERS.get(number)
     if decoder is None:
