@@ -65,6 +65,7 @@ def test_everything_in_the_stub_is_called(loopback, tmp_path, monkeypatch):
         for tour in (tour_peers, tour_groups, tour_topics, tour_services):
             tour(a, b)
         tour_keeper_and_traffic(a, b, tmp_path)
+        tour_files(a, b, tmp_path)
     tour_life_of_a_node(options)
     tour_dns_sd(loopback)
     for tour in (tour_pipeline, tour_request_reply, tour_pub_sub, tour_addressed, tour_datagrams, tour_proxy):
@@ -218,6 +219,16 @@ def tour_keeper_and_traffic(a, b, folder):
         traffic.aclose(**T)
     reopen(lambda: b.keeper("other/", folder / "other.sqlite"))
     reopen(b.traffic)
+
+
+def tour_files(a, b, tmp_path):
+    (tmp_path / "file").write_bytes(b"1")
+    covey.receive_files(a, tmp_path / "other", inbox="other").open(**T).close(**T)
+    with covey.receive_files(a, tmp_path / "inbox") as arrivals:
+        for outcome in ("updated", "unchanged"):
+            assert [one.outcome for one in covey.send_files(b, tmp_path / "file", wait=60, **T)] == [outcome]
+        assert arrivals.next(**T).outcome == "updated"
+        assert next(iter(arrivals)).outcome == "unchanged"
 
 
 def tour_life_of_a_node(options):
