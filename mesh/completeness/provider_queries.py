@@ -33,10 +33,10 @@ _DIGEST = Struct("!I")
 _ANSWER = Struct("!IB16s")
 """The number of the query, a `Standing`, and the UUID of the member. Its name follows."""
 _MAX_TAGS = 64
-"""Tags that a query holds. Leaving out further ones can only report a member too many."""
+"""Maximum number of tags in a query. Leaving out further ones can only make a member be reported needlessly."""
 _ANSWER_TIMEOUT = timeouts.Timeout(0.25, 2)
 _ATTEMPTS = 3
-"""Datagrams may be lost, and a member may be stopped."""
+"""How often a query is sent. Datagrams may be lost, and an informant may be stopped."""
 
 
 class Standing(enum.IntEnum):
@@ -44,7 +44,7 @@ class Standing(enum.IntEnum):
 
     UNLISTED = 0
     LISTED = 1
-    """It is a peer of the informant, but the call would not go to it."""
+    """The member is a peer of the informant, but the call would not go to it."""
     RECIPIENT = 2
 
 
@@ -137,7 +137,7 @@ class ProviderQueries:
     def _listing(self, peer: Peer, peers: Iterable[Peer], service: int, tags: set[int]) -> Listing:
         trust = self._trust
         if trust is not None and trust.members_digest:
-            # With pinned keys, the peer may distrust the node that asks. So that learns only whether it is silent.
+            # With pinned keys, the peer may distrust the asker, so reveal only whether the peer is silent.
             return Listing(Standing.LISTED if peer.liveness == "alive" else Standing.RECIPIENT, peer.uuid)
         if not _is_recipient(peer, peers, service, tags):
             return Listing(Standing.LISTED, peer.uuid)

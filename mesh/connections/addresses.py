@@ -29,7 +29,8 @@ class OwnAddresses:
             return source
         if self._bound:
             return self._bound[0]
-        from covey.discovery.reach import own_address  # A node without connections never needs it.
+        # This import is lazy, because a node without connections never needs it.
+        from covey.discovery.reach import own_address
 
         with suppress(OSError):  # Without a free file descriptor, the previous result has to do.
             self._last = source or own_address()

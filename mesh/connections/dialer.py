@@ -1,7 +1,7 @@
 """Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins.
 
 A dial-back by datagram needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side
-can connect, a hub must relay (`docs/internals/wire/relay.md`). On a link that the routes miss
+can connect, a hub must relay (`docs/internals/wire/relay.md`). On a link that the routing table does not lead to
 (`discovery/link_local.py`), both ends of a dial-back are bound to their interfaces.
 """
 
@@ -49,17 +49,18 @@ _LOOKUP_INTERVAL = 1.0
 """Seconds between the lookups of an evasive peer that a hub knows, although its port is closed. Each costs a
 connection, and the peer's exit may be this much late."""
 _POLL_INTERVAL = 0.3
-"""Seconds until a dial-back is considered again, after it was held back, refused or not answered. A newcomer may
+"""Seconds until a dial-back is considered again, after it was postponed, refused or not answered. A newcomer may
 register at a hub at any moment, and nothing reports that."""
 _SLOW_DIAL = 1.5
 """Seconds of dialing after which the round trip is measured again. On a fast path, a dial takes less even with one lost
 SYN, so the path may be slower than is known."""
 _TIMING_INTERVAL = 4.0
-"""Seconds between further measurements during the same dial. That is the longest round trip that counts, so they do not
-pile up on a full link."""
+"""Seconds between further measurements during the same dial. That equals `MAX_RTT`, so measurements do not pile up on a
+full link."""
 _QUIET_PATH: dict[str, Any] = {"tcp_keepalive_idle": 3, "tcp_keepalive_cnt": 2}
-"""Saves idle packets on the usual kind of connection, a direct one for topics. A dead path shows as soon. Rarer probes
-would need a longer `tcp_maxrt`, which a request just before the verdict would double to more than 10 s."""
+"""Keepalive options that save idle packets on the most common connection, a direct one for topics, and still detect a
+dead path as soon. Rarer probes would need a longer `tcp_maxrt`, and a request sent just before that expires would
+double the detection time to more than 10 s."""
 
 
 class Dialer:
@@ -82,7 +83,7 @@ class Dialer:
         *,
         asks_peers: bool = True,
     ) -> tuple[socket.socket, Hub | None]:
-        """Ask a peer for a connection, through hubs and by datagram. `timeout` applies to the latter.
+        """Ask a peer for a connection, through hubs and by datagram. `timeout` applies only to the datagram.
 
         The other arguments, the result and the errors are those of `RelayClient.call`.
         """
@@ -110,7 +111,7 @@ class Dialer:
 
     @contextmanager
     def _port_for(self, uuid: UUID) -> Iterator[int]:
-        """Yield a port that answers on a peer's link if the routes miss that, and otherwise 0 for the mailbox."""
+        """Yield the port for a peer's dial-back: 0 for the mailbox, or an extra one if routes miss the peer's link."""
         listening = None
         if interface := self._interface_to_bind(uuid):
             # Without a free port, or a way to bind to an interface, the mailbox may still be in the peer's reach.
@@ -132,7 +133,7 @@ class Dialer:
                 acceptor.stop()
 
     def _interface_to_bind(self, uuid: UUID) -> str:
-        """Return the interface of a peer's link if the routes miss that; otherwise empty."""
+        """Return the interface of a peer's link if the routing table does not lead there; otherwise empty."""
         return interface_to_bind(self.driver.announcer.direct_place(uuid))
 
     async def answer(self, caller: PeerRecord, request: DialBack) -> None:
@@ -140,7 +141,8 @@ class Dialer:
         from covey.discovery.relay.wire import encode
 
         if caller.is_on_tipc:
-            return  # Its TCP port is unknown. Its own direct attempt is still running.
+            # The caller's TCP port is unknown, so leave it to the caller's own direct attempt, which is still running.
+            return
         address = parse_tcp(caller.endpoint, for_bind=False)
         with suppress(OSError):
             async with timers.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
@@ -160,14 +162,15 @@ class Dialer:
                 on_notified = partial(_lift, limit, notified)
                 sock, _ = await client.call(uuid, Target.MAILBOX, others, on_notified)
         except ConnectionAbortedError:
-            return True  # It is registered, but does not answer.
+            return True  # The node is registered, but does not answer.
         except OSError:
             return False
         sock.close()
         return True
 
     def _hubs_among_peers(self) -> list[Hub]:
-        from covey.discovery.relay.client import Hub  # Most short commands never need the relay's modules.
+        # This import is lazy, because most short commands never need the relay's modules.
+        from covey.discovery.relay.client import Hub
 
         hubs = []
         for record, port in self._dialing.hubs_among_peers():
@@ -188,7 +191,8 @@ class Dialer:
         relays = self.driver.relays
         hub = None if relays is None else relays.own_hub_of(uuid)
         if plan.is_silent and hub is not None:
-            # A dial-back would also time out if this process is starved of CPU.
+            # Probe through this node's own hub first, because a dial-back would also time out if this process is
+            # starved of CPU.
             if not await hub.probe(uuid, timeout):
                 return Evidence.SILENT
             interim(Evidence.ACCEPTS)
@@ -250,17 +254,19 @@ class Dialer:
     async def _probe_by_dial_back(
         self, record: PeerRecord, timeout: float, interim: _Interim, *, asks_peers: bool
     ) -> Evidence:
-        """A dial-back takes several round trips, so it continues while its timeouts count as failed probes."""
+        """Probe a peer by a dial-back. That takes several round trips, so it goes on after each reported timeout."""
         clock = self.driver.clock
         accepted = partial(interim, Evidence.ACCEPTS)
 
         async def keep_asking() -> tuple[socket.socket, Hub | None]:
             while True:
-                with suppress(ConnectionAbortedError):  # It is registered at a hub, but does not answer.
+                # The peer is registered at a hub, but does not answer.
+                with suppress(ConnectionAbortedError):
                     return await self.dial_back(
                         record.uuid, Target.MAILBOX, timeout, accepted, asks_peers=asks_peers
                     )
-                # Otherwise only a confirmation counts, because a hub keeps a dead machine registered for seconds.
+                # With hubs, only the peer's confirmation counts as an open port, because a hub keeps a dead machine
+                # registered for seconds.
                 if self.driver.relays is None:
                     accepted()
                 await asyncio.sleep(_POLL_INTERVAL)
@@ -278,7 +284,8 @@ class Dialer:
                 if is_unconfirmed and self._dialing.plan_probe(record).is_silent:
                     interim(Evidence.SILENT)
         except OSError:
-            # A hub that does not know the peer proves nothing: either of them may be reconnecting.
+            # Wait out the probe's timeout. That a hub does not know the peer proves nothing, because either may be
+            # reconnecting.
             await asyncio.sleep(ends_at - clock())
         finally:
             abandon(asking)
@@ -287,7 +294,7 @@ class Dialer:
 
 def _lift(limit: asyncio.Timeout, notified: _Notified | None) -> None:
     """Remove the time limit of a call, because the hub has notified the callee."""
-    with suppress(RuntimeError):  # It has just ended.
+    with suppress(RuntimeError):  # The time limit has just expired.
         limit.reschedule(None)
     if notified is not None:
         notified()
@@ -343,7 +350,8 @@ class _PeerTransport(TcpTransport):
         record = self._driver.table.records.get(uuid)
         is_remote = record is not None and record.is_remote
         if is_remote or not is_direct:
-            # These options find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too.
+            # These options detect a dead path within seconds. `tcp_maxrt` overrides keepalive, so it must be lowered
+            # too.
             options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
             if is_direct and self._target is Target.TOPICS:
                 options = replace(options, **_QUIET_PATH)

@@ -4,8 +4,8 @@ The quarantine begins once all peers on other machines are lost, or have been un
 the network is back, and the members have had time to send their list. Peers on this machine are not affected.
 
 A peer that enters meanwhile is quarantined as at the node's start (`quarantine.py`). One that has never exited stays a
-peer, but its messages and new connections wait. Its old ones are reset, because the kernel would deliver their backlog
-at once.
+peer, but its messages and new connections wait. Its old connections are reset, because the kernel would deliver their
+backlog at once.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ _SILENCE_POLL_INTERVAL = 0.5
 _MIN_LISTENING = 0.3
 """Seconds after the first contact in which the members on the link can answer."""
 _MAX_LISTENING = 2.0
-"""The same while only some of the former peers are back. Those with a newer list may seem silent."""
+"""Maximum seconds to listen while only some of the former peers are back. Members with a newer revocation list may seem
+silent at first."""
 _POLL_INTERVAL = 0.02
 _LOST = frozenset({"expired", "link lost", "out of reach"})
 
@@ -52,7 +53,8 @@ class OutageQuarantine:
         self.queue = Quarantine(is_active=False)
         self.hidden: set[UUID] = set()
         self._silent: set[UUID] = set()
-        """The peers on other machines that have become evasive or were lost, while no other one has been heard."""
+        """The peers on other machines that have become evasive or were lost, while no other peer on another machine has
+        been heard."""
         self._senders: set[UUID] = set()
         """The peers that have events in the queue."""
         self._survivors: set[UUID] = set()
@@ -76,7 +78,8 @@ class OutageQuarantine:
         elif isinstance(event, Recovered | Whisper | Shout) and peer.uuid in self._survivors:
             self._has_contact.set()
             self._senders.add(peer.uuid)
-        return peer.uuid in self._senders  # No event may overtake another of its peer.
+        # Once a peer has a queued event, all its later events are queued too, so that they stay in order.
+        return peer.uuid in self._senders
 
     def _note_silence(self, event: Evasive | Exited) -> None:
         peer = event.peer
@@ -100,7 +103,10 @@ class OutageQuarantine:
         return self.queue
 
     async def wait_after_dial(self, uuid: UUID) -> None:
-        """Wait until a new connection to a peer may be used. That to a hidden peer carries no user's data."""
+        """Wait until a new connection to a peer may be used.
+
+        One to a hidden peer carries no user data, so need not wait.
+        """
         if self.queue.is_queueing and uuid in self._survivors:
             self._has_contact.set()
             await self.queue.wait()
@@ -149,7 +155,7 @@ class OutageQuarantine:
             self._has_silence.clear()
             peers = self._peers_elsewhere()
             if any(not record.is_evasive or record.is_stalled for record in peers):
-                self._silent.clear()  # The network works.
+                self._silent.clear()  # Some peer is still reachable, so this is no outage.
             elif peers or self._silent:
                 heard_before = self._connections.clock() - _MIN_OUTAGE
                 if all(record.health.heard_at <= heard_before for record in peers):

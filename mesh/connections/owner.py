@@ -1,4 +1,4 @@
-"""What membership tells the node that runs it, and what it asks. `Runtime` passes each call to the part concerned."""
+"""The interface through which `Connections` notifies and queries its node. `Runtime` implements it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class AnnouncementChecks(Protocol):
-    """What the node's security mode makes of announcements."""
+    """The checks that the node's security mode applies to announcements."""
 
     def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
         """Return an advertisement without the groups and services that its node may not use."""
@@ -32,7 +32,7 @@ class AnnouncementChecks(Protocol):
 
 
 class Owner(Protocol):
-    """The node around `Connections`. Most of its parts are created on first use, so only it knows which exist."""
+    """The node around `Connections`. It forwards each call, because it alone knows which of its lazy parts exist."""
 
     # -- parts
 

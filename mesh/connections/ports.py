@@ -24,10 +24,11 @@ from ..port_range import ANY_PORT, PortRange, read_ports
 
 _log = get_logger(__name__)
 BACKLOG = 4096
-"""Connections that the kernel queues until they are accepted. Every member may probe a stopped process."""
+"""The length of the listen backlog. Every member may probe a stopped process."""
 _HANDOVER_DELAY = 1.0
-"""Seconds before a silent connection is handed over, because its client may be waiting for our greeting. Most are port
-checks by a busy node, which must not make this one load its connection code."""
+"""Seconds before a connection that sends nothing is handed to the listener anyway, because its client may be waiting
+for this node's greeting. Most such connections are port checks by a busy node, which must not make this node load its
+connection code."""
 _MAX_PENDING = 64
 """Silent connections beyond this number are handed over at once, to the listener's own admission limits."""
 _REASONS = dict.fromkeys((errno.EACCES, errno.EPERM), ("no permission", ""))
@@ -175,13 +176,15 @@ class Ports:
         """
 
         def find(pins: Sequence[str]) -> list[str]:
-            if found := node_addresses(pins):  # Otherwise the former ones may be back in a moment.
-                self.addresses[:] = found  # `OwnAddresses` shares this list.
+            # Keep the former addresses if none is found, because they may be back in a moment.
+            if found := node_addresses(pins):
+                self.addresses[:] = found  # Change the list in place, because `OwnAddresses` shares it.
             return found
 
         async def listen(address: str) -> Stop:
             mailbox = self.listen_at(address, self.port)
-            with closing_on_error(mailbox):  # Left open, it would make every later attempt fail.
+            # A mailbox socket that is left open would make every later attempt fail.
+            with closing_on_error(mailbox):
                 topics = self.listen_at(address, self.topics_port)
             self.mailbox.append(mailbox)
             self.topics.append(topics)
@@ -261,7 +264,8 @@ def _listen_together(addresses: Sequence[str], port: int, may_reuse: bool) -> li
         try:
             sock = _listen_at(address, port, may_reuse=may_reuse or is_optional)
             bound.append(sock)
-            port = _port_of(sock)  # If the system has chosen it, the other addresses need the same one.
+            # If the system has chosen the port, the other addresses must use the same one.
+            port = _port_of(sock)
         except OSError as error:
             if is_optional and error.errno != errno.EADDRINUSE:
                 continue  # This machine has no IPv6.

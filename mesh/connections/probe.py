@@ -38,7 +38,8 @@ from covey.util.unexpected import contained
 from ..peers.actions import Evidence
 
 _MAX_CONCURRENT = 256
-"""The probes that run at once. Each takes file descriptors, and a partition makes all peers suspect together."""
+"""Maximum number of probes that run at once. Each takes file descriptors, and a partition makes all peers suspect
+together."""
 _ATTEMPTS = 5
 """Connection attempts per probe, because the kernel takes a second to retransmit a lost SYN."""
 _MAX_REPEATS = 2
@@ -51,11 +52,12 @@ _RECHECKS = (0.01, 0.05, 0.2, 0.5)
 _NO_DESCRIPTORS = 1.0
 """Seconds before retrying when this process is out of file descriptors, which says nothing about the peer."""
 _GREETING_START = b"\xff"
-"""The first byte of ZMTP. A port that also accepts relay messages waits for it before greeting."""
+"""The first byte of ZMTP. A port that also accepts relay messages waits for this byte before it greets."""
 _KEEPALIVE = {"idle": 1, "interval": 1, "count": 4}
 """TCP keepalive settings (seconds, seconds, count) that detect a host failing after it accepted the connection."""
 _USER_TIMEOUT = 5000
-"""Milliseconds after which the same is detected while our byte is unacknowledged, when no keepalive is sent."""
+"""Milliseconds after which a failed host is detected while the probe's byte is unacknowledged. No keepalive is sent in
+that state."""
 
 
 async def probe(
@@ -98,7 +100,8 @@ async def probe(
             result = await _wait_for_greeting(found)
             while result is Evidence.ACCEPTS and is_renewed():
                 result = await _wait_for_greeting(found)
-        if result is not None:  # Otherwise it was closed without a greeting, and the port is tried again.
+        # None means that the connection was closed without a greeting, so the port is tried again.
+        if result is not None:
             return result
     return Evidence.ACCEPTS
 
@@ -142,7 +145,8 @@ class _Attempts:
 
     async def make(self, timeout: float) -> Evidence | socket.socket:
         """Return a connection, or REFUSED or SILENT, within `timeout` seconds."""
-        for sock in self._open[1:]:  # Only the first attempt of an earlier round waits on.
+        # Of the attempts of an earlier round, only the first stays open, in case the path is slow.
+        for sock in self._open[1:]:
             if sock is not self._found:
                 self._close(sock)
         for _ in range(_ATTEMPTS):
@@ -245,7 +249,8 @@ class Prober:
         self._report(uuid, found)
 
     def _repeat_interim(self, uuid: UUID) -> None:
-        if uuid in self._accepted:  # Otherwise it would overrule the final result, which came in between.
+        # Skip the interim result if the final one has arrived meanwhile, which it would overrule.
+        if uuid in self._accepted:
             self._report(uuid, Evidence.ACCEPTS)
 
     def _take_renewal(self, uuid: UUID) -> bool:
@@ -260,7 +265,7 @@ class Prober:
         is_reported = False
 
         def is_repeated() -> bool:
-            """Report a timeout; return whether the receiver has reacted by requesting another probe."""
+            """Report a timeout; return whether the failure detector has reacted by requesting another probe."""
             nonlocal is_reported
             self._renewed.discard(uuid)
             self._accepted.discard(uuid)
@@ -274,7 +279,8 @@ class Prober:
             result = await probe(endpoint, timeout, accepted, partial(self._take_renewal, uuid), is_repeated)
             if result is not Evidence.GREETS:
                 return result
-            # Any node sends the same greeting, including one that has taken over the port of a dead peer.
+            # Ask who owns the port, because any node sends the same greeting, including one that has taken over the
+            # port of a dead peer.
             is_taken = await has_other_owner(endpoint, uuid, 2 * timeout)
             return Evidence.REFUSED if is_taken else result
 
@@ -290,7 +296,7 @@ class Prober:
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)
-        del self._running[uuid]  # The report may start another probe.
+        del self._running[uuid]  # Remove the task first, because the report may start another probe.
         self._accepted.discard(uuid)
         self._renewed.discard(uuid)
         if not is_reported:

@@ -20,16 +20,16 @@ if TYPE_CHECKING:
     from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
 
 _MAX_BYTES = 256 << 20
-"""The limit for the quarantined whispers and shouts. A reader of events gets as much room."""
+"""Maximum bytes of quarantined whispers and shouts. A reader of events has the same limit."""
 _BYTES_PER_MESSAGE = 500
-"""What a quarantined message takes besides its frames."""
+"""The bytes that a quarantined message counts in addition to its frames."""
 _RELEASE_BATCH = 1000
-"""Messages that are released in one iteration of the event loop. All at once could overflow the readers' queues. It is
-more than the mailbox reads in an iteration, so the queue shrinks."""
+"""Messages that are released in one iteration of the event loop. Releasing all at once could overflow the readers'
+queues. The number is more than the mailbox reads in an iteration, so the quarantine's queue shrinks."""
 
 
 class LaterQuarantine(Protocol):
-    """What the connections use of the quarantine after an outage (`outage.py`)."""
+    """The part of `OutageQuarantine` (`outage.py`) that the connections use."""
 
     hidden: set[UUID]
     """The peers that the rest of the node must not know of."""
@@ -42,7 +42,7 @@ class LaterQuarantine(Protocol):
 
 
 class Quarantine:
-    """The events and handshakes that wait.
+    """The events and handshakes of peers that wait for the end of a quarantine.
 
     Attributes:
         is_active: whether the peers are hidden.

@@ -26,14 +26,15 @@ _log = get_logger(__name__)
 _DELAY = 1.0
 """Seconds before a path is examined. Most connections break because their peer has died, which is known by then."""
 _PAUSE = 4.0
-"""Seconds after that in which the same path is not examined again."""
+"""Seconds after an examination in which the same path is not examined again."""
 _STALLS = 3
 _STALL_PERIOD = 120.0
-"""This many stalls within this many seconds are no accident."""
+"""`_STALLS` stalls within this many seconds cause a warning."""
 _WARNING_INTERVAL = 3600.0
 _MAX_ENTRIES = 1024
 _RUN_DOCTORS = "run `covey doctor --answer` there and `covey doctor %s` here"
-"""Without an answering doctor, the MTU of a path through a router cannot be measured."""
+"""The advice in warnings. The MTU of a path through a router can be measured only if a doctor answers at the other
+end."""
 
 
 class StallMonitor:

@@ -29,7 +29,8 @@ def link_headers(timings: Timings, used: Collection[str]) -> dict[str, str]:
     Args:
         used: the names or addresses of the node's interfaces; empty for all.
     """
-    # A link of unknown type is spared multicast, but it keeps the times of a cable.
+    # A link of unknown type is listed as Wi-Fi, so that it gets no multicast, but keeps the shorter timeouts of a
+    # cable.
     addresses = [interface.address for interface, _ in _possibly_wireless()]
     headers = {}
     if addresses:

@@ -32,6 +32,7 @@ async def _wait_for_module() -> None:
     with netlink.subscribe_to_families() as kernel:
         while not knows_tipc():
             await wait_ready(kernel)
-            with suppress(OSError):  # An overrun has the same meaning as a notification.
+            # An overrun of the socket also means that something has changed, so ignore the error.
+            with suppress(OSError):
                 kernel.recv(netlink.RECEIVE_SIZE)
             await asyncio.sleep(_LOAD_TIME)

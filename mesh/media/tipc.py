@@ -37,7 +37,7 @@ class TipcCluster(ListeningMedium):
         return TipcSource(announcement, sink, names=self._names, codec=codec, watch=self._on_event)
 
     def renewed(self) -> TipcCluster:
-        """Return a backend with the names of the current secret. This one stays, as a withdrawal is a goodbye."""
+        """Return a backend with the current secret's names. This one keeps running, as its end would be a goodbye."""
         return TipcCluster(self._sealing, self._mesh, lambda _event: None)
 
     def endpoints(self, uuid: UUID, bound: str = "") -> ClusterEndpoints:
