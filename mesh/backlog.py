@@ -6,8 +6,8 @@ from covey.messaging.pipe import Pipe
 from covey.transports.stream import StreamLink
 
 _IN_TRANSIT = 4 << 10
-"""Unacknowledged bytes that are no backlog. Closing a connection has time for so few, and waiting for them first would
-add a round trip to the exit of every short program."""
+"""Up to this many unacknowledged bytes do not count as a backlog. Closing a connection leaves time for so few, and
+waiting for them first would add a round trip to the exit of every short program."""
 
 
 def delivered_by(pipe: Pipe) -> int:

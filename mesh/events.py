@@ -107,9 +107,9 @@ class NodeUp(Value):
     """Another TIPC cluster node became reachable. Also reported for nodes that are reachable at startup."""
 
     node: str
-    """Its address as in `tipc://` endpoints: zone.cluster.node."""
+    """The node's address as in `tipc://` endpoints: zone.cluster.node."""
     identity: str
-    """Its configured name; empty if the kernel does not report it."""
+    """The node's configured name; empty if the kernel does not report it."""
 
 
 class NodeDown(Value):

@@ -45,7 +45,7 @@ class MediaCodecs(Protocol):
 
 
 class GossipUser:
-    """What a gossip backend asks and tells the node. This default is for a backend that has none."""
+    """The interface through which a gossip backend queries its node. These defaults are for use without a node."""
 
     def is_missing(self, uuid: UUID) -> bool:
         """Return whether a node is no peer, so that its tuple should be reported again."""
@@ -86,9 +86,9 @@ class DiscoveryContext(Value):
     """The settings and callbacks that a node gives its discovery backends, in addition to its announcement."""
 
     interfaces: Sequence[str]
-    """Names or addresses; empty for all suitable ones."""
+    """The names or addresses of the interfaces to use; empty for all suitable ones."""
     sealing: MediaCodecs | None
-    """None in an open mesh."""
+    """Creates the codecs that seal announcements; None in an open mesh."""
     mesh: str
     name: str = ""
     replayed: Callable[[str], None] | None = None

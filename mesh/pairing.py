@@ -1,4 +1,4 @@
-"""Words the advice to pair machines or accounts, for nodes and for `covey doctor`."""
+"""Composes the advice on pairing machines or accounts, for nodes and for `covey doctor`."""
 
 from __future__ import annotations
 

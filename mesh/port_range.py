@@ -30,7 +30,8 @@ class PortRange(Value):
     first: int
     last: int
     is_explicit: bool = True
-    """Whether the user chose it. Only the default range is left when it is full."""
+    """Whether the user chose the range. If the default range is full, other ports are used; an explicit one fails
+    instead."""
 
     def __str__(self) -> str:
         if not self.first:
@@ -76,7 +77,8 @@ class PortRange(Value):
 
 
 DEFAULT_PORTS: Final = PortRange(26700, 26799, is_explicit=False)
-"""Enough for 50 nodes on a machine, and below the ports that systems give to outgoing connections."""
+"""The default range, which is enough for 50 nodes on a machine, and below the ports that systems give to outgoing
+connections."""
 ANY_PORT: Final = PortRange(0, 0)
 
 

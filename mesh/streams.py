@@ -40,8 +40,9 @@ _MAX_BYTES = 256 << 20
 _MAX_EARLY_BYTES = 16 << 20
 """The byte limit until the first reader appears, which may never happen."""
 _MAX_EARLY_CHANGE_BYTES = 2 << 20
-"""The part of that for the changes of peers: one or two thousand. Beyond it, the first reader starts with the current
-peers instead, so a program that never reads events holds none of departed nodes."""
+"""The part of `_MAX_EARLY_BYTES` for the changes of peers, which is room for one or two thousand. Beyond that, the
+first reader starts with the current peers instead, so that a program that never reads events keeps no events of
+departed nodes."""
 _PEER_SIZE = 1500
 _NAME_SIZE = 120
 """Approximate bytes of a peer's snapshot, and of each of its groups and services."""
@@ -139,7 +140,7 @@ class EventStream:
         self._reported = 0
         """The number of dropped events already reported to the reader."""
         self._last_snapshot = 0
-        """The `id` of the peer in the last change. A reference would outlast that peer."""
+        """The `id` of the `Peer` object in the last change. A reference would keep that object alive."""
 
     @property
     def missed(self) -> int:
@@ -211,7 +212,7 @@ class _EarlyStream(EventStream):
         self._has_reader = False
         self._change_bytes = 0
         self._skipped = 0
-        """The changes of peers that were discarded. Once some are, all are."""
+        """The number of discarded changes of peers. Once some have been discarded, all later ones are too."""
 
     def put(self, event: Event) -> None:
         """Queue an event, unless it is one of too many changes of peers."""
@@ -264,7 +265,8 @@ class EventBus:
         self._early: _EarlyStream | None = _EarlyStream(self)
         self._streams.add(self._early)
         self._waiters: dict[asyncio.Future[None], None] = {}
-        """Not a set, which would wake them in the order of their addresses in memory."""
+        """The waiting tasks' futures. This is a dict, because a set would wake them in the order of their addresses in
+        memory."""
         self._interceptors: list[Callable[[AnyEvent], bool]] = []
 
     def add_interceptor(self, interceptor: Callable[[AnyEvent], bool]) -> None:
@@ -298,7 +300,7 @@ class EventBus:
 
     def emit(self, event: AnyEvent) -> None:
         """Deliver an event to every reader, and wake the tasks that are waiting for a change."""
-        # A list rather than a generator, so that every interceptor is called.
+        # This is a list and not a generator, so that every interceptor is called.
         if self._interceptors and any([intercept(event) for intercept in self._interceptors]):  # noqa: C419
             return
         if not isinstance(event, Recovered):
@@ -323,7 +325,7 @@ class EventBus:
     async def wait_until(
         self, condition: Callable[[], bool], timeout: float | None, describe_timeout: Callable[[], str]
     ) -> None:
-        """Wait until a condition holds. Raises TimeoutError, or StateError if the node stops."""
+        """Wait until a condition is true. Raises TimeoutError, or StateError if the node stops."""
         try:
             async with timers.timeout(timeout):
                 while not condition():
@@ -332,7 +334,7 @@ class EventBus:
             raise TimeoutError(describe_timeout()) from None
 
     async def wait_while(self, condition: Callable[[], bool]) -> None:
-        """Wait until a condition no longer holds, or the node stops."""
+        """Wait until a condition is false, or the node stops."""
         with suppress(StateError):
             while condition():
                 await self.wait_change()

@@ -16,18 +16,20 @@ _TARGET_DELAY = 0.02
 """Seconds that the pieces in flight may add to the round-trip time. Every other message on the path waits that long.
 With less, ordinary delays in scheduling would look like a queue, and the window would leave the link idle."""
 _TARGET_SHARE = 0.5
-"""On a long path they may add this fraction of it instead. With less, the window would grow far slower than TCP's."""
+"""On a long path, the pieces in flight may instead add this fraction of the round trip. With less, the window would
+grow far slower than TCP's."""
 _JITTER_FACTOR = 5
 _MAX_JITTER_DELAY = 0.09
-"""On a path with jitter, such as Wi-Fi, they may add this multiple of it, up to this many seconds. With less, the
-window would take jitter for a queue, and leave the link idle."""
+"""On a path with jitter, such as Wi-Fi, the pieces in flight may add `_JITTER_FACTOR` times the jitter, up to this many
+seconds. With less, the window would take jitter for a queue, and leave the link idle."""
 _JITTER_SAMPLES = 32
 """The jitter is averaged over about this many round trips, so that a single late one hardly counts."""
 _BURST_SHARE = 0.1
 """Acknowledgements form a burst if they all arrive within this fraction of the silence before them. A slow link spaces
 them evenly, whereas a loop that resumes handles them all at once."""
 _BURSTS_PER_WINDOW = 4
-"""A loop that is blocked again and again reads an acknowledgement up to three iterations after its piece."""
+"""The number of bursts that the window must cover. An event loop that is blocked again and again reads an
+acknowledgement up to three iterations after it has sent the piece."""
 _MIN_STALL = 0.06
 """Seconds of silence before a burst from which an event loop counts as blocked. Jitter, as on Wi-Fi, causes shorter
 silences, and growing the window for those would only lengthen the queue. With a higher value, a program that blocks
@@ -36,21 +38,21 @@ _STALL_INTERVAL = 1.5
 """The window grows only for a stall that ends within this multiple of its length after the last one.
 After a single stall, a larger window would only delay other messages."""
 _MIN_WINDOW = 32 << 10
-"""The window shrinks no further, so that other traffic on the path cannot starve the transfer. It takes 26 ms at
-10 Mbit/s, so on slower links, other messages wait longer than `_TARGET_DELAY`."""
+"""The smallest window in bytes, so that other traffic on the path cannot starve the transfer. It takes 26 ms at 10
+Mbit/s, so on slower links, other messages wait longer than `_TARGET_DELAY`."""
 _FIRST_WINDOW = 64 << 10
-"""The size before the path is measured. It takes about `_TARGET_DELAY` at 25 Mbit/s. More would delay other messages on
-a slow link before the first acknowledgement, and each halving would cost a fast one another round trip."""
+"""The window in bytes before the path is measured. It takes about `_TARGET_DELAY` at 25 Mbit/s. More would delay other
+messages on a slow link before the first acknowledgement, and each halving would cost a fast one another round trip."""
 _MAX_WINDOW = 16 << 20
-"""The size at which growth ends. It fills a gigabit link with a round trip of 130 ms."""
+"""The largest window in bytes. It fills a gigabit link with a round trip of 130 ms."""
 _MAX_UNMEASURED_BYTES = 2 << 20
 """Until the path has proved slow, a sender may exceed the window up to this many bytes in flight. Only the kernel sends
 while a program blocks its loop, so a fast path needs a whole burst at once. On a slow one, other messages wait behind
 these bytes once."""
 _LONG_PATH = 0.005
 _FIRST_UNMEASURED_BYTES = 128 << 10
-"""From this round trip on, in seconds, that limit starts at this size and grows like TCP's slow start. A larger
-burst overflows a slow link's queue, and the repair takes many round trips."""
+"""On a path whose round trip is at least `_LONG_PATH` seconds, the limit for unmeasured bytes starts at this size, and
+grows like TCP's slow start. A larger burst overflows a slow link's queue, and the repair takes many round trips."""
 
 
 class _Sent(Value):
@@ -166,12 +168,14 @@ class Window:
                 self._cover_burst(piece)
 
     def _cover_burst(self, piece: _Sent) -> None:
-        """Keep the link busy while an event loop is blocked. That delays acknowledgements too, but is no queue."""
+        """Keep the window open while an event loop is blocked, which delays acknowledgements like a queue but is
+        none."""
         burst = self._burst
         released = self.delivered - burst.delivered
         needed = _BURSTS_PER_WINDOW * released
         is_alone = piece.is_in_series and released == piece.size
-        if is_alone or needed < burst.in_flight:  # A queue releases its pieces one by one.
+        # A real queue releases its pieces one by one, so this is no burst from a blocked loop.
+        if is_alone or needed < burst.in_flight:
             return
         self.has_seen_queue = burst.has_seen_queue
         self._base_rtt = min(self._base_rtt, burst.base_rtt)
@@ -182,7 +186,7 @@ class Window:
             self.is_often_stalled = burst.time - self._stalled_at < _STALL_INTERVAL * burst.silence
             self._stalled_at = burst.time
         if piece.may_grow and self.is_often_stalled:
-            # On a slow link, each piece follows a silence, so a single one counts for less.
+            # Subtract one piece, because on a slow link each single piece follows a silence too.
             self.size = max(self.size, min(needed - piece.size, _MAX_WINDOW))
 
     @property
@@ -202,16 +206,18 @@ class Window:
         ideal_size = int(flight * target_rtt / rtt)
         self.has_seen_queue |= rtt > target_rtt
         if rtt <= target_rtt:
-            # It doubles per round trip at most, because a short burst can cross a shaped link at any speed.
+            # The window doubles per round trip at most, because a short burst can cross a shaped link at any speed.
             growth = piece.size if piece.may_grow else 0
             self.size = max(self.size, min(ideal_size, self.size + growth, _MAX_WINDOW))
         elif ideal_size >= _MIN_WINDOW:
-            # It halves per round trip at most, because acknowledgements may wait behind data in the other direction.
+            # The window halves per round trip at most, because acknowledgements may wait behind data in the other
+            # direction.
             self.size = max(min(self.size, ideal_size), self.size - piece.size // 2)
         else:
             self.size = _MIN_WINDOW
             if max(flight - piece.size, self.in_flight) <= _MIN_WINDOW:
-                # Other traffic or a longer path causes this delay, and yielding to it would starve the transfer.
+                # Take this round trip as the new base. Other traffic or a longer path causes the delay, and yielding to
+                # it would starve the transfer.
                 self._base_rtt = rtt
 
     def clear(self) -> None:
