@@ -168,8 +168,7 @@ class Window:
                 self._cover_burst(piece)
 
     def _cover_burst(self, piece: _Sent) -> None:
-        """Keep the window open while an event loop is blocked, which delays acknowledgements like a queue but is
-        none."""
+        """Keep the window from shrinking because a blocked event loop has delayed acknowledgements."""
         burst = self._burst
         released = self.delivered - burst.delivered
         needed = _BURSTS_PER_WINDOW * released

@@ -96,8 +96,7 @@ class Advertiser:
             await run_until_one_ends(self._advertise(listing), self._wait_replaced(listing))
 
     async def _wait_replaced(self, listing: Listing) -> None:
-        """Wait until the listing is withdrawn, or changes in more than its properties, which can be updated in
-        place."""
+        """Wait until the listing is withdrawn, or changes in a way that needs a goodbye; properties need none."""
         while self._wanted is not None and replace(self._wanted, properties=listing.properties) == listing:
             await self._changed.wait()
 

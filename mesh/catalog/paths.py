@@ -104,7 +104,8 @@ class Paths:
         elif (path.mailbox, path.ports) != (mailbox, ports):
             path.mailbox = mailbox
             path.ports = ports
-            if path.verdict is False and path.task is None:  # One of the new ports may answer.
+            # Probe again at once, because one of the new ports may answer.
+            if path.verdict is False and path.task is None:
                 self._start(node, host, path)
         return path.verdict
 

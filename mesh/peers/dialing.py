@@ -105,8 +105,7 @@ class Dialing:
         return uuid not in self._table and not has_direct_failed
 
     def owner_query(self, uuid: UUID, last_direct_at: float) -> tuple[str, UUID, float] | None:
-        """Return the endpoint, expected owner and timeout for asking who owns a port; None if no such check is
-        needed."""
+        """Return the endpoint, expected owner and timeout for asking who owns a port; None if that is needless."""
         if not announces(uuid):
             return None  # A node that does not announce itself would not answer the query.
         record = self._table.records.get(uuid)

@@ -318,8 +318,7 @@ class Forwarding(DatagramListener):
         self._detector.ping(reachable, now)
 
     def reconnected(self, hub: UUID) -> None:
-        """Handle a new connection to a hub: ping the peers that had no hub, as reports about them may have been
-        missed."""
+        """Ping the peers that had no connected hub until now, because reports about them may have been missed."""
         others = set(self.datagrams.hubs.values()) - {hub}
         now = self._clock()
         # The hub's other clients may take longer to reconnect, so `_give_up` waits for them from now on.

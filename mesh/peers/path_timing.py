@@ -49,8 +49,7 @@ class PathTiming:
 
     @property
     def typical(self) -> float:
-        """The median round trip; 0 with fewer than two samples, as a reply to an earlier broadcast can seem too
-        fast."""
+        """The median round trip; 0 with only one sample, which may have timed the reply to an earlier broadcast."""
         if len(self.round_trips) < 2:
             return 0.0
         return sorted(self.round_trips)[(len(self.round_trips) - 1) // 2]

@@ -172,9 +172,7 @@ class CallQueue:
             self._take().resolve(TimeoutError())
 
     def _refuse_excess(self, limit: int, now: float) -> None:
-        """Refuse the newest calls beyond `limit`, once they have waited for `REVIEW_INTERVAL` so that a burst can
-        clear.
-        """
+        """Refuse the newest calls beyond `limit`, after a wait of `REVIEW_INTERVAL` in which a burst can clear."""
         calls = self._calls
         while len(calls) > limit and calls[limit].made_at + REVIEW_INTERVAL <= now:
             call = calls.pop()

@@ -49,8 +49,7 @@ class OverloadGuard:
         self.set_slots(slots)
 
     def set_slots(self, slots: int) -> None:
-        """Size the history above the number of slots, so that one stall of a database cannot fill it with slow
-        calls."""
+        """Keep more durations than there are slots, so that one stall of a database cannot replace them all."""
         self._slots = min(slots, _MAX_SLOTS)
         self._recent = deque(self._recent, maxlen=_RECENT_CALLS + self._slots)
 

@@ -104,7 +104,8 @@ class WorkerPool:
 
     def _warn_of_no_workers(self, now: float) -> None:
         if self._is_searching():
-            self._warn_at = now + _WARN_AFTER  # One of the peers that are still expected may be a worker.
+            # Postpone the warning, because one of the peers that are still expected may be a worker.
+            self._warn_at = now + _WARN_AFTER
             return
         self._warn_at = inf
         if any(self._caller.candidates(self._service)):

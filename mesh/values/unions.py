@@ -15,7 +15,7 @@ from .schemas import RECORDS, Schema, alias_of, fields_in, inner_schema, is_requ
 
 UNIONS = ("union", "tagged-union")
 _JSON_SCHEMAS = frozenset({"none", "bool", "int", "float", "str", "list", "union", "nullable"})
-"""These accept the same values in JSON and as Python objects, and rank them alike."""
+"""The types of schema that accept the same values in JSON and as Python objects, and rank them alike."""
 _SHAPES: dict[str, type] = {
     **dict.fromkeys(("list", "set", "frozenset", "tuple", "tuple-variable", "tuple-positional"), list),
     **dict.fromkeys(("dict", *RECORDS), dict),
