@@ -62,7 +62,7 @@ def choose(
         if rank is None:
             continue
         if is_translated and not ip_address(host).is_global:
-            continue  # From here, a private address behind NAT may lead to another machine.
+            continue  # Skip a private address behind NAT, which from here may lead to another machine.
         ranks[host] = rank
     is_reached_at_other_address = route.port and route.seen and route.seen not in hosts
     if is_reached_at_other_address and hosts[0] in passing:

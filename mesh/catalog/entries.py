@@ -42,7 +42,8 @@ def route_to(path: PeerPath, networks: Networks) -> MeshRoute:
         else:
             is_local = bool(host) and is_local_address(host)
         return MeshRoute(seen, port, is_heard=True, is_on_link=path.is_on_link, is_local=is_local)
-    # Datagrams pass a firewall that blocks connections. Behind NAT, they come from the router's address.
+    # The node counts as heard if its datagrams come from its own address, as they do through a firewall that blocks
+    # only connections. Behind NAT, they come from the router's address.
     return MeshRoute(seen, 0, is_heard=path.datagram_host == host, is_on_link=path.is_on_link)
 
 
@@ -51,7 +52,7 @@ def _parse(endpoint: str) -> tuple[str, str, int]:
     """Return the host, the same host if other programs can use it, and the port."""
     try:
         address = parse_tcp(endpoint, for_bind=False)
-    except EndpointError:  # Only TIPC reaches it.
+    except EndpointError:  # The endpoint is not TCP, so only TIPC reaches the peer.
         return "", "", 0
     return address.host, wire.host_address(address.host), address.port
 

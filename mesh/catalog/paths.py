@@ -125,7 +125,7 @@ class Paths:
         path_count = sum(map(len, self._paths.values()))
         self._interval = max(_INTERVAL, path_count / _MAX_RATE)
         for node, paths in self._paths.items():
-            # The node's budget may not cover all of them, so the most overdue come first.
+            # The node's budget may not cover all its addresses, so the most overdue come first.
             for host, path in sorted(paths.items(), key=lambda entry: entry[1].due):
                 is_due = at_once or path.due <= now
                 if is_due and path.task is None:

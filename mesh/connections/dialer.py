@@ -114,7 +114,8 @@ class Dialer:
         """Yield the port for a peer's dial-back: 0 for the mailbox, or an extra one if routes miss the peer's link."""
         listening = None
         if interface := self._interface_to_bind(uuid):
-            # Without a free port, or a way to bind to an interface, the mailbox may still be in the peer's reach.
+            # If no port is free, or sockets cannot be bound to an interface, fall back to the mailbox, which the peer
+            # may still reach.
             with suppress(OSError):
                 listening = self.driver.ports.listen_on(interface)
         if listening is None:

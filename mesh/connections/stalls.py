@@ -80,7 +80,7 @@ class StallMonitor:
     def _warn_if_frequent(self, record: PeerRecord) -> None:
         stalls = self._stalls.get(record.uuid, ())
         is_frequent = len(stalls) == _STALLS and self._clock() < min(stalls) + _STALL_PERIOD
-        # A blocked port has a warning of its own.
+        # Skip a peer whose port is blocked, which has a warning of its own.
         if is_frequent and record.path.failure is None:
             self._warn(
                 "the connections to %s keep stalling, although its node is alive; "

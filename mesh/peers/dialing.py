@@ -192,7 +192,8 @@ class Dialing:
         """Stop waiting for a node whose port and dial-back have failed, unless a slow path may explain that."""
         record = self._table.records.get(uuid)
         if record is not None:
-            # Without hubs, the failure says nothing about whether the node is running.
+            # Keep waiting for a node that may be running on a slow path. Without hubs, a failed dial-back does not show
+            # that the node is dead.
             may_be_running = record.place is not None or not self._host.has_relays()
             if may_be_running and not record.path.timing.is_known_fast:
                 return
@@ -213,7 +214,8 @@ class Dialing:
         for record in self._table.records.values():
             if record.state is not PeerState.SIGHTED:
                 continue
-            # The first port check allows only for a LAN. Its failure means little until the path has been timed.
+            # Skip a node whose round trip is still being measured. The first port check's timeout suits only a LAN, so
+            # its failure means little until then.
             is_being_timed = record.place is not None and not record.path.timing.is_timed
             if is_being_timed and now < record.met_at + MAX_RTT:
                 continue

@@ -68,7 +68,7 @@ class MemberQueries:
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""
         number = next(self._query_numbers)
-        # Every other query goes to a public peer. Each of the two series takes its peers in turn.
+        # Every other query goes to a publicly reachable peer. Both kinds of query rotate through their candidates.
         peers = self._candidates(is_selective=number % 2 == 0)
         if not peers:
             return

@@ -385,7 +385,7 @@ class PathSelector:
 
     def _move(self, record: PeerRecord, choice: _Choice, candidate: _Candidate, now: float) -> None:
         _log.debug("%s (%s): traffic moves to %s", record.uuid, record.name, candidate.source.host)
-        # Answers that are still on their way must not cause a second move.
+        # Forget the candidate's state, so that answers that are still on their way cause no second move.
         candidate.answered_at = -inf
         candidate.wanted_at = -inf
         choice.local_kinds = {}

@@ -44,7 +44,8 @@ class Deadlines(Generic[T]):
         self._timer.cancel()
 
     def _scan(self) -> None:
-        now = max(self._loop.time(), self._due)  # A coarse clock may run the timer early.
+        # A coarse clock may run the timer early, so treat the due time as reached.
+        now = max(self._loop.time(), self._due)
         expired = [item for item, deadline in self._items.items() if deadline <= now]
         for item in expired:
             del self._items[item]

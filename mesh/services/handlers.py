@@ -88,7 +88,8 @@ def _contradicts(given: Any, expected: list[Any]) -> bool:
     classes = [origin_of(member) for member in expected]
     if not all(map(_is_nominal, [given, *classes])):
         return False
-    is_promoted = given is int and float in classes  # Type checkers accept an int for a float.
+    # Type checkers accept an int for a float, so that is no contradiction.
+    is_promoted = given is int and float in classes
     return not is_promoted and not issubclass(given, tuple(classes))
 
 
@@ -109,7 +110,8 @@ def _parameter_type(handler: Handler) -> Any:
     if not inspect.isroutine(function) and not hasattr(function, "__wrapped__"):
         function = type(function).__call__
     if hasattr(function, "__wrapped__"):
-        return Any  # A decorator copies the annotations, although it may convert the argument.
+        # A decorator copies the annotations although it may convert the argument, so they cannot be trusted.
+        return Any
     parameter = next(iter(inspect.signature(handler).parameters.values()))
     if parameter.annotation is parameter.empty:
         return Any

@@ -80,7 +80,8 @@ class OverloadGuard:
             return time_left < min([timeout / 2, *answers[:1]])
         longest = max(duration for duration, _ in self._recent)
         if not answers:
-            return time_left < _SIMILAR_LENGTH * longest  # No recent call has had enough time.
+            # No recent call has had enough time to finish, so the true duration is unknown.
+            return time_left < _SIMILAR_LENGTH * longest
         # Use the median, because a few quick answers, such as cache hits, say nothing about the other calls.
         median = answers[len(answers) // 2]
         return time_left < min(_MARGIN * longest, _SIMILAR_LENGTH * median)

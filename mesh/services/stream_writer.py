@@ -66,7 +66,8 @@ class StreamWriter:
                 encoding, data = item if is_encoded else encode_answer(self.service, item)
                 size = len(data)
                 if size > _BATCH_SIZE:
-                    self.flush()  # An item that is sent alone is not copied.
+                    # Send the batch first, so that the large item is sent alone and is not copied.
+                    self.flush()
                 if not self._batch:
                     loop.call_soon(self.flush)
                 self._encodings.append(encoding)

@@ -110,7 +110,7 @@ class TagFilter:
         if not tags.issubset(self._members.groups):
             return False
         if provider.uuid == config.uuid:
-            return True  # This node offers the service for an MQTT client.
+            return True  # The provider is this node itself, which offers the service for an MQTT client.
         if HEADER_HOST not in config.headers or not _can_inherit(provider):
             return False
         if self._authority is not None and provider.public_key != self._authority.keys.public_bytes:

@@ -62,7 +62,7 @@ def pydantic_reader(kind: Any) -> ModelReader | None:
         if has_unknown_part and not is_pydantic(origin_of(kind)):
             return None  # pydantic does not know a part of the type, so leave the type to msgspec.
         raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
-    # `MixedReader` builds these classes before pydantic sees them.
+    # These classes need no support from pydantic, because `MixedReader` builds them before pydantic sees them.
     built = {origin_of(msgspec_class(part)) for part in walk(describe(kind))}
     for required in _required_classes(adapter.core_schema):
         if required in built:
