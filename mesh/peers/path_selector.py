@@ -333,9 +333,8 @@ class PathSelector:
         """Return the cost of a new connection to an address."""
         local_kind = self._host.link_kind_towards(address)
         if local_kind in (None, LinkKind.LOCAL):
-            return (
-                _INDIRECT  # There is no route, or the peer's network uses the same private addresses as ours.
-            )
+            # There is no route, or the peer's network uses the same private addresses as ours.
+            return _INDIRECT
         is_untried = not (record.path.is_direct or record.path.has_fallen_back)
         if is_untried and address == _address_in(record.endpoint):
             return _INDIRECT  # The address counts as indirect until `Finder` has found its port open.

@@ -106,9 +106,8 @@ def _rule_of(schema: Schema, definitions: dict[str, Schema], *, owner: Schema) -
                 rule |= Rule.RESHAPED
             if part["type"] not in _CLASSES:
                 rule |= Rule.FORMATTED
-        elif (
-            not has_parts and part["serialization"]["type"] == "function-wrap"
-        ):  # A wrapping serializer gets another input for JSON than for the Python dump.
+        elif not has_parts and part["serialization"]["type"] == "function-wrap":
+            # A wrapping serializer gets another input for JSON than for the Python dump.
             rule |= Rule.FORMATTED
     return rule
 
