@@ -44,7 +44,7 @@ _ATTEMPTS = 5
 """Connection attempts per probe, because the kernel takes a second to retransmit a lost SYN."""
 _MAX_REPEATS = 2
 """Further timeouts for which a probe keeps its first attempt open, because a path may have become slow."""
-_HELD = 60.0
+_GREETING_TIMEOUT = 60.0
 """Seconds to wait for a greeting on an accepted connection before the next probe. By default, a stopped peer is kept
 that long. Each further connection would stay in its listen backlog, which all members share."""
 _RECHECKS = (0.01, 0.05, 0.2, 0.5)
@@ -116,7 +116,7 @@ async def _wait_for_greeting(sock: socket.socket) -> Evidence | None:
     except OSError:
         return None  # The peer has reset the connection.
     try:
-        await wait_ready(sock, _HELD)
+        await wait_ready(sock, _GREETING_TIMEOUT)
         result = sock.recv(1)
     except BlockingIOError:
         return Evidence.ACCEPTS
