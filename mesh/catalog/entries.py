@@ -49,7 +49,7 @@ def route_to(path: PeerPath, networks: Networks) -> MeshRoute:
 
 @lru_cache(maxsize=4096)
 def _parse(endpoint: str) -> tuple[str, str, int]:
-    """Return the host, the same host if other programs can use it, and the port."""
+    """Return an endpoint's host, that host again if other programs can use it (else ""), and the port."""
     try:
         address = parse_tcp(endpoint, for_bind=False)
     except EndpointError:  # The endpoint is not TCP, so only TIPC reaches the peer.

@@ -41,7 +41,7 @@ class Instance(Value):
     reason: str = ""
     """Why the instance is in maintenance, down, hidden or lost."""
     machine_id: str = ""
-    """Tells machines of the same name apart, until they reboot."""
+    """An id that tells machines of the same name apart. It changes when the machine reboots."""
 
     def __str__(self) -> str:
         if not self.port:

@@ -39,7 +39,7 @@ class OfferedPort(Value):
     is_up: bool
     tags: tuple[str, ...] = ()
     address: str = ""
-    """Empty if the port is at the node's own address."""
+    """The IP address that the user has given; empty if the port is at the node's own addresses."""
 
 
 class PortDetails(Value, omit_defaults=True):

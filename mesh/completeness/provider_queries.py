@@ -28,10 +28,12 @@ if TYPE_CHECKING:
     from ..connections.manager import Connections
 
 _QUERY = Struct("!IHI")
-"""The number of the query, the fingerprint of the member, and the digest of the service. Those of the tags follow."""
+"""The layout of a query: its number, the fingerprint of the member, and the digest of the service. The digests of the
+tags follow."""
 _DIGEST = Struct("!I")
 _ANSWER = Struct("!IB16s")
-"""The number of the query, a `Standing`, and the UUID of the member. Its name follows."""
+"""The layout of an answer: the number of the query, a `Standing`, and the UUID of the member. The member's name
+follows."""
 _MAX_TAGS = 64
 """Maximum number of tags in a query. Leaving out further ones can only make a member be reported needlessly."""
 _ANSWER_TIMEOUT = timeouts.Timeout(0.25, 2)

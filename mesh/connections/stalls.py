@@ -38,7 +38,7 @@ end."""
 
 
 class StallMonitor:
-    """Tests paths with full packets, and tells the membership of those in use that lose them."""
+    """Tests paths with full-sized packets, and tells the membership if a path in use loses them."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership

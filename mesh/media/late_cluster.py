@@ -10,7 +10,8 @@ from covey.system.readers import wait_ready
 from covey.system.sockets import knows_tipc
 
 _LOAD_TIME = 0.2
-"""Seconds for a module to finish loading. It may register its netlink family before its sockets."""
+"""Seconds for the TIPC kernel module to finish loading. The module may register its netlink family before its sockets
+work."""
 
 
 async def wait_for_cluster() -> None:

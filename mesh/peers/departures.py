@@ -1,5 +1,7 @@
 """Interprets every sign that a node has left or failed, and chooses the reason. Only this module makes peers exit.
 
+Some times are given in a peer's *intervals* (`PingSchedule.interval`), which are one second on a LAN.
+
 A goodbye that may be forged, or may have overtaken the peer's last messages, counts only if the peer does not refute
 it in time. A connected peer refutes it by answering a PING, and any other by a datagram or an open port.
 TIPC's report that a service was withdrawn cannot be refuted. It is only delayed, as it may have overtaken a goodbye.

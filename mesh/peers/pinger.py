@@ -1,4 +1,7 @@
-"""Requests the pings and probes of a silent peer, and paces them."""
+"""Requests the pings and probes of a silent peer, and paces them.
+
+Times are given in the peer's *intervals* (`PingSchedule.interval`), which are one second on a LAN.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,8 @@ allows for 1.5. Three probes must also end within the 4 s in which a vanished pe
 REPORTED_RETRY = 0.075
 """Intervals between pings to a reported peer. That is longer than `RETRY`, because all nodes send them at once."""
 _FIRST_RETRY = 0.15
-"""Intervals after a routine ping until the next, so that a slow round trip seldom costs a second one."""
+"""Intervals from a routine ping to its first retry. This is longer than `RETRY`, so that a slow round trip seldom
+causes a second ping."""
 _BRIEF_RETRY = 0.2
 """Intervals between the pings of a brief check. Its few pings are spread out, so that one burst of loss does not take
 them all."""
@@ -34,7 +38,8 @@ _QUEUED_RETRY = 15.0
 none of them, and its connection to the hub breaks once they fill its receive buffer."""
 _EARLY_PROBE_PINGS = 5
 """Pings after which a neighbour's port is checked, about halfway to `SUSPECT_AFTER`. Other nodes learn of a killed peer
-only from the report, and must verify that within the same 2 s. Earlier, ordinary loss would cause checks."""
+only from the report, and must verify that within the same 2 s. With fewer pings, ordinary packet loss would cause
+checks."""
 _EARLY_TIMEOUT = 0.2
 """Intervals until the early check of a neighbour's port ends. That check only looks for a refusal, and should be over
 before the regular probe."""

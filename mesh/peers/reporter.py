@@ -1,5 +1,7 @@
 """Spreads the news of a failed peer. Receivers verify each report, so a wrong one costs only a ping.
 
+Times are given in the peer's *intervals* (`PingSchedule.interval`), which are one second on a LAN.
+
 A neighbour of the peer reports to everyone, and repeats that once for nodes that had an outage. Any other node
 passes a failure that it has verified on to its own neighbours, which repairs losses. Members that are reached through
 a hub are informed by that hub alone.

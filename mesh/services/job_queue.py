@@ -30,7 +30,7 @@ class JobQueue:
 
     @property
     def supply(self) -> int:
-        """Number of jobs, without those on their last attempt, which cannot fill every free slot."""
+        """The number of queued jobs, without those on their last attempt, which may not run at every worker."""
         return len(self._others)
 
     def add(self, job: Job) -> None:

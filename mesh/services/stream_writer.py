@@ -30,14 +30,14 @@ _RUN_TIME = 0.05
 
 
 class Timed(Protocol):
-    """A running call."""
+    """The part of a running call (`Execution`) that a `StreamWriter` reads."""
 
     resumed_at: float
     is_stopped: bool
 
 
 class StreamWriter:
-    """Sends the items of one stream. Those of one iteration of the event loop share a message."""
+    """Sends the items of one stream. The items of one iteration of the event loop share a message."""
 
     def __init__(self, number: int, service: str, send: Callable[[Items, int], None]) -> None:
         self._number = number

@@ -87,7 +87,7 @@ class TagFilter:
         return any(inherits_tags(provider, agent, authority) for agent in self.owners(tags))
 
     def needs(self, member: BusyMember, service: str, tags: Tags) -> bool:
-        """Whether a busy member may be a call's provider, or that provider's agent. Its machine is not known yet."""
+        """Whether a busy member may be a call's provider, or that provider's agent on whichever machine."""
         if member.is_agent:
             return member.may_have_tags(tags) and (bool(tags) or member.may_offer(service))
         if not member.may_offer(service):

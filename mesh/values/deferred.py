@@ -20,7 +20,7 @@ class Encoded(Struct):
 
 
 class DeferredType(Struct):
-    """As `type=`, this makes a method return `Unconverted` in place of each value of the type `kind`."""
+    """Passed as `type=`, this makes a method return `Unconverted` in place of each value of the type `kind`."""
 
     kind: Any
 

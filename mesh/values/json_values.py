@@ -55,7 +55,7 @@ _CONTAINER_LENGTH: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
 """The size of the length field of an array or map."""
 _FIXSTR: Final = 0xA0
 _FIXSTR_END: Final = 0xC0
-"""A type byte in this range includes the length of its string."""
+"""A type byte from `_FIXSTR` up to this value includes the length of its string."""
 _STRING_KINDS: Final = frozenset((*range(_FIXSTR, _FIXSTR_END), 0xD9, 0xDA, 0xDB))
 
 _LONG_ESCAPES: Final = bytes(set(range(0x20)) - set(b"\b\t\n\f\r"))

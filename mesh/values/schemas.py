@@ -23,7 +23,7 @@ _PLAIN = frozenset(
     | {"union", "nullable", "list", "set", "frozenset", "tuple", "dict"}
 )
 _DATA_KEYS = ("default", "expected", "members", "metadata")
-"""Under these keys, a schema has the application's values instead of further schemas."""
+"""The keys under which a schema has the application's values instead of further schemas."""
 _python_input: ContextVar[Any] = ContextVar("python_input")
 
 
