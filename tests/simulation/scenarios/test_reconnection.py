@@ -117,3 +117,23 @@ async def test_whispers_wait_before_their_retransmission_would_look_like_a_gap(w
     await asyncio.sleep(20)
     assert not mesh.exits
     assert numbers == list(range(count))
+
+
+@pytest.mark.parametrize(
+    ("history", "first_call_within"), [(250_000, 45), (600_000, 10)], ids=["short session", "long session"]
+)
+@simulated
+async def test_a_slow_relayed_path_recovers_from_repeating_acknowledged_messages(
+    world, history, first_call_within
+):
+    mesh, caller, provider = await pair(world, "nat", 12 * MIB)
+    for _ in range(history // 10_000):
+        await caller.run(caller.node.call(provider.name, bytes(10_000)))
+    await asyncio.sleep(2)
+    provider.host.interface.bandwidth = 200_000 // 8
+    provider.host.reset_connections()
+    await caller.run(caller.node.call(provider.name, 7, timeout=first_call_within))
+    for _ in range(5):
+        await asyncio.sleep(10)
+        await caller.run(caller.node.call(provider.name, 7, timeout=5))
+    assert not mesh.exits_among_members()
