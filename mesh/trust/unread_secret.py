@@ -30,4 +30,5 @@ class UnreadSecret(Trust):
     def _refuse(self, *_arguments: object, **_options: object) -> NoReturn:
         raise StateError("the node has no secret until it is entered")
 
-    server_security = client_security = announcer = beacons = requests = records = tipc_names = _refuse
+    server_security = client_security = _refuse
+    announcements = announcer = beacons = requests = records = tipc_names = _refuse

@@ -41,7 +41,7 @@ async def check_meeting(
         if node._running.discovery.busy.unmet():
             return []  # A program that computes has answered the roll call, so the hosts reach each other.
     # Those members may have been short programs that have ended.
-    async with BeaconListener(host.used, ours.codec) as listener:
+    async with BeaconListener(host.used, ours.codec, ours.sealing) as listener:
         running = members_in(heard) & members_in(await listener.listen(heard.listened))
     if not running:
         return []

@@ -391,12 +391,17 @@ def test_each_interface_carries_a_plain_beacon_before_zyre_misses_it() -> None:
     assert sent == [(route, second) for second in (1, 5, 9, 13) for route in (ETH0, only_ipv6)]
 
 
-def test_a_sealed_beacon_is_omitted_only_at_startup() -> None:
+@pytest.mark.parametrize(("needs_beacons", "seconds"), [(False, [1, 5]), (True, [1, 2, 3, 4, 5])])
+def test_sealed_beacons_are_omitted_at_startup_and_are_rare_unless_members_need_them(
+    monkeypatch: pytest.MonkeyPatch, needs_beacons: bool, seconds: list[int]
+) -> None:
+    monkeypatch.setattr(Announcer, "needs_beacons", needs_beacons)
     core = announcing_core(is_open=False)
     core.start([ETH0], 0.0)
     assert kinds(core) == [b"CVA"]
-    core.handle_timeout(1.0)
-    assert kinds(core) == [b"CVA", b"ZRE"]
+    for second in range(1, 6):
+        core.handle_timeout(second)
+        assert (b"ZRE" in kinds(core)) == (second in seconds)
 
 
 def test_in_a_large_mesh_few_beacons_accompany_the_announcements() -> None:
