@@ -375,7 +375,10 @@ def test_each_wake_up_broadcasts_one_of_three_evenly_spaced_announcements(routes
         wake_ups.append(now)
         core.handle_timeout(now)
         announced_on = [route for route, datagram in core.datagrams_to_send() if datagram.startswith(b"CVA")]
-        assert announced_on.count(ETH0) == 1
+        is_regular = len(wake_ups) % 3 == 1
+        assert [route for route in announced_on if route != GROUP] == [
+            ETH0 if is_regular else ETH0.for_fillers()
+        ]
     assert wake_ups == pytest.approx([1 + number / 3 for number in range(12)])
 
 
@@ -388,7 +391,7 @@ def test_each_interface_carries_a_plain_beacon_before_zyre_misses_it() -> None:
     for second in range(1, 14):
         core.handle_timeout(second)
         sent += [(route, second) for route, datagram in core.datagrams_to_send() if datagram[:3] == b"ZRE"]
-    assert sent == [(route, second) for second in (1, 5, 9, 13) for route in (ETH0, only_ipv6)]
+    assert sent == [(route, second) for second in (1, 5, 9, 13) for route in (ETH0.for_fillers(), only_ipv6)]
 
 
 @pytest.mark.parametrize(("needs_beacons", "seconds"), [(False, [1, 5]), (True, [1, 2, 3, 4, 5])])

@@ -7,7 +7,8 @@ import socket
 
 import pytest
 
-from covey.discovery.beacon.flood_filter import FloodFilter, build_filter
+from covey.discovery.beacon.flood_filter import FloodFilter, build_filler_filter, build_filter
+from covey.discovery.beacon.routes import FILLER_TTL
 from tests.marks import linux_only
 
 BATCH = ["10.0.0.9"] * 63 + ["10.0.0.1"]
@@ -98,6 +99,21 @@ def test_the_kernel_passes_one_in_64_from_blocked_addresses_and_all_others(famil
                 assert passed(udp, quiet, 100) == 100
         attach_filter(udp, build_filter(shut, family) if shut else b"")
         assert passed(udp, loud, 100) == 100
+
+
+@pytest.mark.parametrize("blocked", [[], ["127.0.0.2"]])
+@linux_only("only Linux has socket filters")
+def test_the_kernel_drops_fillers_as_well_as_floods(blocked: list[str]) -> None:
+    from covey.discovery.beacon.linux import attach_filter
+
+    with socket.socket(type=socket.SOCK_DGRAM) as udp, socket.socket(type=socket.SOCK_DGRAM) as sender:
+        udp.bind(("127.0.0.1", 0))
+        udp.setblocking(False)
+        sender.bind(("127.0.0.2", 0))
+        attach_filter(udp, build_filler_filter(build_filter(blocked, 4) if blocked else b""))
+        assert (passed(udp, sender, 100) == 100) == (not blocked)
+        sender.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, FILLER_TTL)
+        assert passed(udp, sender, 100) == 0
 
 
 def passed(udp: socket.socket, sender: socket.socket, count: int) -> int:
