@@ -14,7 +14,12 @@ KEY, NONCE = bytes(range(32)), bytes(range(24))
 
 
 @pytest.mark.parametrize("size", [0, 1, 64, 1300])
-def test_sealing_matches_the_bindings(size: int) -> None:
+@pytest.mark.parametrize("has_private_module", [True, False])
+def test_sealing_matches_the_bindings(
+    monkeypatch: pytest.MonkeyPatch, size: int, has_private_module: bool
+) -> None:
+    if not has_private_module:
+        monkeypatch.setattr(sodium, "_XCHACHA", None)
     content = os.urandom(size)
     sealed = AeadKey(KEY).seal(content, b"context", NONCE)
     assert sealed == bindings.crypto_aead_xchacha20poly1305_ietf_encrypt(content, b"context", NONCE, KEY)
