@@ -12,7 +12,7 @@ from ..trust_mode import Trust
 
 
 class UnreadSecret(Trust):
-    """Has only the node's keys, because its id depends on them. A `SecretTrust` with the same keys replaces it."""
+    """A placeholder with only the node's keys, on which its id depends. A `SecretTrust` with them replaces it."""
 
     def __init__(self) -> None:
         from covey.security.curve.keys import CurveKeys
