@@ -38,11 +38,13 @@ _REACHING_TIME: Final = 0.5
 _MAX_LAG: Final = 1.0
 """Seconds by which a member may be behind the middle one."""
 _WINDOW_TIME: Final = 0.6
-_MIN_WINDOW: Final = 4
+_MIN_WINDOW: Final = 2
 _MAX_WINDOW: Final = 64
-"""The wave is ahead of its middle member by the messages of that many seconds, within these limits."""
+"""The wave is ahead of its middle member by the messages of that many seconds, within these limits. If multicast
+fails, each member gets a copy of those messages."""
 _STALL_TIME: Final = 10.0
-_FIRST_RETRY: Final = 2.0
+_FIRST_RETRY: Final = 15.0
+"""Seconds between the first two waves. One that fails costs copies, and fetching is nearly as fast."""
 _POLL_INTERVAL: Final = 0.02
 _IDLE_INTERVAL: Final = 0.1
 
@@ -145,7 +147,9 @@ class Wave:
             if wanted <= reached or waited_for_rest > _REACHING_TIME:
                 break
         _log.info("multicast reaches %d of %d machines", len(wanted & reached), len(wanted))
-        self._keep_only([one for one in candidates if one.uuid in reached])
+        members = [one for one in candidates if one.uuid in reached]
+        # A wave takes the sender's link, and a few members could not supply all other machines as fast.
+        self._keep_only(members if 2 * len(members) >= len(candidates) else [])
 
     async def _publish(self) -> None:
         """Publish what at least two members lack, at the pace of the faster half."""
