@@ -115,16 +115,24 @@ def _take_back_from_group(name: str, status: os.stat_result, descriptor: int) ->
     with suppress(OSError):
         has_volume_group = os.stat(os.path.dirname(os.path.abspath(name))).st_mode & stat.S_ISGID
         is_on_volume = has_volume_group and stat.S_IMODE(status.st_mode) == _FS_GROUP_MODE
-        if is_on_volume or is_in_own_folders(name):
+        if is_in_own_folders(name) or (is_on_volume and _is_in_pod()):
             os.fchmod(descriptor, status.st_mode & stat.S_IRWXU)
     if os.fstat(descriptor).st_mode & _GROUP_AND_OTHERS:  # Some file systems ignore a new mode.
         return False
     _log.warning(
-        "%s: its group could read this secret, so it is private again now; in Kubernetes, set "
-        "fsGroupChangePolicy: OnRootMismatch",
+        "%s: its group could read or change this secret, so it is private again now; replace it if other people are "
+        "in that group; in Kubernetes, set fsGroupChangePolicy: OnRootMismatch",
         name,
     )
     return True
+
+
+def _is_in_pod() -> bool:
+    """Whether this process runs in Kubernetes, which sets this variable in every container.
+
+    Modes cannot tell a volume with `fsGroup` from a project's folder on a shared machine, whose group has other people.
+    """
+    return "KUBERNETES_SERVICE_HOST" in os.environ
 
 
 def _is_mounted(status: os.stat_result, *, is_read_only: bool) -> bool:
@@ -175,7 +183,7 @@ def _volume_group(path: str) -> int | None:
 
     covey creates its configuration folder without access for the group, so a shared parent folder does not qualify.
     """
-    if is_in_own_folders(path):
+    if _is_in_pod() and is_in_own_folders(path):
         with suppress(OSError):
             status = os.stat(config_folder())
             if status.st_mode & _FS_GROUP_FOLDER_BITS == _FS_GROUP_FOLDER_BITS:

@@ -26,6 +26,13 @@ from tests.mesh.key_helpers import CertificateAuthority
 
 # ruff: noqa: F811
 
+POD = {"KUBERNETES_SERVICE_HOST": "192.0.2.1"}
+
+
+@pytest.fixture(autouse=True)
+def outside_kubernetes(monkeypatch):
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+
 
 def membership() -> str:
     make_folder("lab")
@@ -71,7 +78,9 @@ def test_files_stay_usable_after_kubernetes_has_applied_fs_group(machine, caplog
     assert caplog.text.count("other users can replace") <= 1
 
 
-@pytest.mark.parametrize("change", [None, "another owner", "everybody writes", "only the home is shared"])
+@pytest.mark.parametrize(
+    "change", [None, "another owner", "everybody writes", "only the home is shared", "no pod"]
+)
 def test_an_authoritys_membership_stays_usable_after_fs_group_alone(machine, tmp_path, change):
     home = machine.folder / "ada"
     folder = home / ".config" / "covey" / "lab"
@@ -88,7 +97,7 @@ def test_an_authoritys_membership_stays_usable_after_fs_group_alone(machine, tmp
     elif change == "only the home is shared":
         folder.parent.chmod(0o2700)
         (folder / "membership").chmod(0o644)
-    with machine.user(ADA):
+    with machine.user(ADA, **({} if change == "no pod" else POD)):
         if change is None:
             assert Authority(folder).name == "robot"
             assert access(folder / "membership")[2] == 0o644
@@ -104,14 +113,15 @@ def test_an_authoritys_membership_stays_usable_after_fs_group_alone(machine, tmp
         (".config/covey", 0o664, False),
         ("volume", 0o660, True),
         ("volume", 0o640, False),
+        ("project", 0o660, False),
         ("plain", 0o660, False),
     ],
 )
 def test_only_the_access_of_a_volumes_group_is_taken_back(machine, caplog, place, mode, is_repaired):
-    with machine.user(ADA):
+    with machine.user(ADA, **(POD if place in ("volume", "plain") else {})):
         file = machine.folder / "ada" / place / "secret"
         file.parent.mkdir(parents=True)
-        file.parent.chmod(0o2770 if place == "volume" else 0o700)
+        file.parent.chmod(0o2770 if place in ("volume", "project") else 0o700)
         Secret.generate().save(file)
         file.chmod(mode)
         if is_repaired:
