@@ -14,7 +14,13 @@ from uuid import UUID
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import RETAINED
 from covey.mesh.topics.state.dates import COPY_LAG, SAME_TIME, rank, sent_of
-from covey.mesh.topics.state.marks import MQTT_RETAIN, is_deletion, is_last_words, is_presumed
+from covey.mesh.topics.state.marks import (
+    MQTT_RETAIN,
+    is_deletion,
+    is_kept_by_broker,
+    is_last_words,
+    is_presumed,
+)
 
 from ...protocol.properties import batches_from_mesh
 from ..times import (
@@ -31,7 +37,7 @@ from .deliveries import Deliveries
 from .ownership import Ownership
 from .predecessors import Predecessor
 from .presumed_wills import PresumedWills
-from .ranking import Ranking, is_kept_by_broker
+from .ranking import Ranking
 from .retained import Dating
 from .retained_dates import margin_for
 from .retention_state import RetentionState
