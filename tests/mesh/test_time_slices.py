@@ -139,3 +139,23 @@ async def test_the_loop_gets_a_pause_after_a_long_block(enter, monkeypatch, prog
     work = Work()
     await program(node, other, work)
     assert work.count_pauses() >= 2
+
+
+@pytest.mark.parametrize("send", ["whisper", "shout"])
+async def test_a_pause_does_not_reorder_tasks_that_each_send_a_message(enter, send):
+    node, other = await enter("node"), await enter("other")
+    await other.join("other")  # The group has the peer's name, so both calls take the same arguments.
+    await until(lambda: any("other" in peer.groups for peer in node.peers()))
+    work = Work()
+
+    async def work_and_send(number):
+        work()
+        await getattr(node, send)("other", bytes([number]))
+
+    async with other.events() as stream, asyncio.TaskGroup() as tasks:
+        for number in range(COUNT):
+            tasks.create_task(work_and_send(number))
+            if number % 2:
+                await asyncio.sleep(0)
+        messages = (event async for event in stream if isinstance(event, covey.Whisper | covey.Shout))
+        assert [(await anext(messages)).data[0] for _ in range(COUNT)] == [*range(COUNT)]

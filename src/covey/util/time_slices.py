@@ -92,3 +92,30 @@ class TimeSlice:
 
     def _loop_has_run(self) -> None:
         self._keeps_loop = False
+
+
+class SharedSlice(TimeSlice):
+    """A slice for all tasks that send, of which only the task that has begun the slice pauses.
+
+    A program may create a task for each message, as `asyncio.gather` does. A pause would reorder those tasks.
+    """
+
+    __slots__ = ("_task_id",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._task_id = 0
+
+    def must_pause(self) -> bool:
+        """Return whether the calling task has kept the loop for a whole slice. Another task begins a new one."""
+        if monotonic() < self.ends_at:
+            return False
+        if self._keeps_loop and self._task_id == id(asyncio.current_task()):
+            return True
+        self.resume()
+        return False
+
+    def resume(self, extra: float = 0.0) -> None:
+        """Begin a slice for the calling task."""
+        self._task_id = id(asyncio.current_task())
+        super().resume(extra)
