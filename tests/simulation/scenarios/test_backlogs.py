@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -252,3 +253,27 @@ async def test_a_signal_gives_up_plain_messages_and_a_second_one_all(
     assert len(handled) == len(signals_at)
     assert (len(received) == 100) == is_delivered
     assert is_delivered or seconds < signals_at[-1] + 6  # The final numbers may take 5 s on this link.
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+@simulated
+async def test_a_second_signal_is_asked_for_only_if_the_wait_goes_on(world, caplog, cancels):
+    camera, _, _ = await start(world, 100_000)
+
+    async def run():
+        for _ in range(100):
+            await camera.node.publish("image", bytes(20_000), wait=True)
+        task = asyncio.current_task()
+        signal.signal(signal.SIGTERM, lambda *_: cancels and task.cancel())
+        asyncio.get_running_loop().call_later(3, signal.raise_signal, signal.SIGTERM)
+        with suppress(asyncio.CancelledError):
+            await camera.node.__aexit__(None, None, None)
+
+    previous = signal.getsignal(signal.SIGTERM)
+    try:
+        await camera.run(run())
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+    await asyncio.sleep(1)
+    camera.kill()
+    assert ("another Ctrl-C gives them up" in caplog.text) != cancels
