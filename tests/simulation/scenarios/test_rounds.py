@@ -1,7 +1,6 @@
 """A small mesh announces itself in rounds, which delay neither a new node nor a verdict beyond its promise."""
 
 import asyncio
-import time
 from collections import Counter
 from itertools import pairwise
 
@@ -11,6 +10,7 @@ import covey
 from covey.discovery.beacon.sockets import BeaconSockets
 from tests.simulation import UDP, simulated
 from tests.simulation.meshes import Mesh
+from tests.simulation.world.loop import PROCESS
 
 pytestmark = pytest.mark.integration
 
@@ -103,30 +103,24 @@ async def test_a_new_node_meets_a_mesh_at_rest_within_50_ms(world, phase):
 
 @simulated
 async def test_a_program_that_blocks_its_loop_does_not_pause_its_reading(world, monkeypatch):
-    """A pause would last for a whole job. With jobs of half a second, the program is often in time for its round."""
+    """A pause would last for a whole job, so a worker makes none even if it is in time for every other round."""
     mesh = await mesh_at_rest(world, 2)
-    worker = mesh.members[0]
-    round_at = await next_round(world, mesh)
-    pauses = []
+    worker, other = mesh.members
+    await asyncio.sleep(await next_round(world, mesh) - 0.2 - world.now)
+    pausing = set()
     pause_broadcasts = BeaconSockets.pause_broadcasts
 
     def record_pause(sockets, seconds):
-        pauses.append(sockets._own_port)
+        pausing.add(PROCESS.get())
         pause_broadcasts(sockets, seconds)
 
-    async def work():
-        while True:
-            for seconds in 0.7, 0.7, 0.6:
-                time.sleep(seconds)  # noqa: ASYNC251
-                await asyncio.sleep(0)
-
-    await asyncio.sleep(round_at - world.now + 0.01)
-    worker.run(work())
-    await asyncio.sleep(3)
     monkeypatch.setattr(BeaconSockets, "pause_broadcasts", record_pause)
-    mesh.members[1].stop()
-    await asyncio.sleep(10)
-    assert pauses == []
+    for _ in range(5):
+        worker.block(0.5)
+        await asyncio.sleep(2)
+    assert pausing == {other}
+    await asyncio.sleep(6)
+    assert pausing == {other, worker}
 
 
 @pytest.mark.parametrize("phase", [-0.029, 0.005])
