@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from covey.messaging.socket import Socket
 
-__all__ = ["TIMEOUT", "connected", "hold_until_next_iteration", "soon"]
+__all__ = ["TIMEOUT", "connected", "delay_until_next_iteration", "soon"]
 
 TIMEOUT = 60
 T = TypeVar("T")
@@ -24,7 +24,7 @@ async def soon(what: Awaitable[T]) -> T:
         return await what
 
 
-def hold_until_next_iteration(socket: Socket) -> None:
+def delay_until_next_iteration(socket: Socket) -> None:
     """Let a socket treat all its messages as one burst, however much time passes between them."""
     socket._flusher.due = math.inf
 

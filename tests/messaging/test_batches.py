@@ -20,7 +20,7 @@ from covey.messaging import (
     Server,
     Sub,
 )
-from tests.messaging.helpers import connected, hold_until_next_iteration, soon
+from tests.messaging.helpers import connected, delay_until_next_iteration, soon
 
 
 @pytest.mark.parametrize("size", [1, 20_000])
@@ -161,7 +161,7 @@ async def test_an_iterator_loses_only_its_invalid_message():
 async def test_the_messages_of_an_iterator_share_a_write():
     async with connected(Push(), Pull()) as (push, _):
         (pipe,) = push._pipes
-        hold_until_next_iteration(push)
+        delay_until_next_iteration(push)
         assert push.send_many_nowait(iter([b"1", b"2", b"3"])) == 3
         assert len(pipe.outbox) == 3
 

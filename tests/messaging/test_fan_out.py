@@ -8,7 +8,7 @@ import pytest
 
 from covey.messaging import Pub, Sub, XPub
 from covey.messaging.events import Dropped
-from tests.messaging.helpers import connected, hold_until_next_iteration, soon
+from tests.messaging.helpers import connected, delay_until_next_iteration, soon
 
 
 @pytest.mark.parametrize("kind", [Pub, XPub])
@@ -69,7 +69,7 @@ async def test_closing_without_linger_counts_dropped_messages() -> None:
         for sub in subs:
             sub.subscribe(b"")
         await soon(pub.wait_subscribed(b"", 2))
-        hold_until_next_iteration(pub)
+        delay_until_next_iteration(pub)
         for number in range(50):
             pub.send_nowait(b"%d" % number)
         assert [connection.outbox for connection in pub.statistics().connections] == [50, 50]

@@ -16,7 +16,7 @@ from covey.transports.stream import StreamLink
 from covey.transports.zmtp.connection import Connection
 from covey.transports.zmtp.frames import FrameDecoder
 from covey.util.unexpected import count
-from tests.messaging.helpers import connected, hold_until_next_iteration, soon
+from tests.messaging.helpers import connected, delay_until_next_iteration, soon
 
 pytestmark = pytest.mark.unexpected_errors
 
@@ -68,7 +68,7 @@ async def test_messages_lost_to_a_send_error_are_counted_and_the_next_one_arrive
     async with connected(Pull(), Push()) as (pull, push):
         events = push.events()
         fail_once(monkeypatch, owner, name)
-        hold_until_next_iteration(push)
+        delay_until_next_iteration(push)
         push.send_nowait(b"lost")
         push.send_nowait(b"lost, too")
         async with asyncio.timeout(60):
