@@ -126,7 +126,8 @@ class Dialing:
             return True  # The node's datagrams come from that address.
         if path.connections is not Route.DIRECT:
             return False
-        # A port check has found the node there. It is still running if it has sent HELLO or has just dialed this node.
+        # A port check has found the node at its endpoint. The node is still running if it has sent HELLO or has just
+        # dialed this one.
         return record.hello_size > 0 or self._host.clock() < path.dialed_us_at + timeout
 
     def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:

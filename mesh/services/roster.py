@@ -172,7 +172,7 @@ class Roster(Generic[C]):
             return (_OPEN, candidate.share, 1) if now < candidate.connect_until else None
         if candidate.load in (Load.BLOCKING, Load.VACANT):
             if not (self._prefers_connected or candidate.is_asked or calls):
-                # Rank it like an unconnected provider, so that a program's first call chooses evenly among all
+                # Rank the candidate like an unconnected one, so that a program's first call chooses evenly among all
                 # providers.
                 return (_OPEN, 0, 1)
             # The slot is not free if a grant may be on its way, which would bring a second call to the same slot.

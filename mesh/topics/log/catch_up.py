@@ -59,8 +59,8 @@ def catch_up(
     values: list[Row] = []
     if not start.has_numbers:
         values = _values_at(start.began, past, topics)
-        # The subscription is not entitled to the messages of the lookback, so start after those that are gone. They
-        # would otherwise count as missed.
+        # Messages from before the subscription began are sent only if they still exist. Start after those that are
+        # gone, or they would count as missed.
         wanted_after = max(start.began - start.lookback, min(past.floor, start.began), position)
         # The `START` batch must advance the position, or the reader would ignore it as a duplicate.
         position = max(wanted_after, position + 1)
