@@ -11,6 +11,7 @@ from types import FrameType
 from typing import Final, Self
 
 from covey.util import timers
+from covey.util.native import is_patched
 
 from .signal_actions import replace_python_handler
 from .signals import REPEAT_WINDOW
@@ -100,7 +101,8 @@ class Interruptions:
         if isinstance(wrapper, _NotingHandler):
             wrapper.users += 1
             self._wrappers[number] = wrapper
-        if number == signal.SIGINT:
+        # Under gevent, `covey.blocking` removes its wrapper while the caller waits.
+        if number == signal.SIGINT and not is_patched():
             self.sees_ctrl_c = True
 
     def _arrived(self) -> None:

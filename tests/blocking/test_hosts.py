@@ -309,6 +309,19 @@ def test_a_signal_ends_the_final_wait_and_its_handler_decides_the_status(name, h
     assert "later hooks run" in run(program, status=status)
 
 
+@pytest.mark.parametrize("first_line", ["", pytest.param(PATCH, marks=pytest.mark.needs("gevent"))])
+def test_ctrl_c_is_not_promised_to_end_the_final_wait_under_gevent(first_line):
+    program = f"""{first_line}
+import asyncio
+from covey.system.interruptions import Interruptions
+async def main():
+    with Interruptions(print) as signals:
+        print(signals.sees_ctrl_c)
+asyncio.run(main())
+"""
+    assert run(program) == f"{not first_line}\n"
+
+
 def test_a_task_of_the_application_cleans_up_before_the_program_ends():
     program = """
 import asyncio, threading, time
