@@ -82,7 +82,7 @@ class Source:
         self._padding = bytes(run.frame_size - _TIME.size if topic == "frame" else 24)
 
     def delays(self, until: float) -> Iterator[float]:
-        """Yield the time to wait for each message. A sender that was held up does not catch up."""
+        """Yield the time to wait for each message. A sender that was delayed does not catch up."""
         due = time.monotonic()
         while (now := time.monotonic()) < until:
             yield max(0.0, due - now)

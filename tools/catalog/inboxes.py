@@ -20,7 +20,7 @@ _RETRY_INTERVAL = 2.0
 
 
 class Inboxes:
-    """Keeps inboxes open. One whose disk is missing or hangs does not hold up the rest of the agent."""
+    """Keeps inboxes open. One whose disk is missing or hangs does not delay the rest of the agent."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -37,7 +37,7 @@ _REPORT_INTERVAL = 1.0
 """Seconds between reports."""
 _DRAIN_TIMEOUT = 5.0
 """Seconds to wait after Ctrl-C or a trigger for messages that were already published. They may be queued at their
-publishers, but a stopped one must not hold up the end."""
+publishers, but a stopped one must not delay the end."""
 _TRIGGER_GRACE = 0.1
 """Seconds to wait for a trigger after a stop signal, which can overtake a SIGUSR1 that was sent just before it."""
 _UNUSED_TOPIC = "$covey/record/none"
