@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 import covey
+from covey.mesh.services.fan_out import Answers, Unheard
 from covey.util import time_slices
 from tests.waiting import until
 
@@ -91,6 +92,16 @@ async def job_results(node, other, work):
         await work.through(results)
 
 
+async def answers(node, other, work):
+    async def choose():
+        return [Unheard("provider")] * (COUNT + 1)
+
+    async with Answers(None, choose, None, str) as results:
+        await anext(results)
+        await until(lambda: len(results._done) == COUNT)
+        await work.through(results)
+
+
 async def plain_handler(node, other, work):
     async with node.serve("work", work):
         await asyncio.gather(*(other.call("work", timeout=60) for _ in range(COUNT)))
@@ -121,6 +132,7 @@ def sender(name, send):
         events,
         stream_reader,
         job_results,
+        answers,
         plain_generator,
         sender("publish", lambda node, _: node.publish("t", 1)),
         sender("publish_many", lambda node, _: node.publish_many("t", [1, 2])),
