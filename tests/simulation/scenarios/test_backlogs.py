@@ -229,9 +229,10 @@ async def test_a_receiver_without_progress_is_given_up(world, way, mishap, size,
         ("publish", True, [3, 4], False),
     ],
 )
+@pytest.mark.parametrize("seed", [0, 2, 4])  # With some seeds, the last frame overfills the kernel's buffer.
 @simulated
 async def test_a_signal_gives_up_plain_messages_and_a_second_one_all(
-    world, way, wait, signals_at, is_delivered
+    world, seed, way, wait, signals_at, is_delivered
 ):
     camera, desk, received = await start(world, 100_000)
     if wait:
@@ -252,7 +253,7 @@ async def test_a_signal_gives_up_plain_messages_and_a_second_one_all(
     await asyncio.sleep(1)
     assert len(handled) == len(signals_at)
     assert (len(received) == 100) == is_delivered
-    assert is_delivered or seconds < signals_at[-1] + 6  # The final numbers may take 5 s on this link.
+    assert is_delivered or seconds < signals_at[-1] + 2
 
 
 @pytest.mark.parametrize("cancels", [False, True])
