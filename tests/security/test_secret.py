@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import KeyFileError, OptionError
-from covey.security.secret import Secret, Successor
+from covey.security.secret import KeysInUse, Secret, Successor
 from covey.security.sodium import AeadKey
 from tests.marks import not_on_windows, not_under_wine
 
@@ -250,3 +250,21 @@ def test_a_reader_that_ignores_the_advance_sees_an_ordinary_later_successor():
     message = secret.tell_successor(NOW)
     content = AeadKey(secret.derive("successor", "")).open(message[28:], b"CVN\x01", message[4:28])
     assert content == b"B" * 32 + (NOW + 101).to_bytes(8) + (NOW + 111).to_bytes(8)
+
+
+def test_keys_are_current_while_another_thread_derives_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    secret = Secret.generate()
+    keys = KeysInUse(secret, "announcement", "covey")
+    secret.in_use = (FIXED,)
+    nonce = bytes(24)
+    derive = Secret.derive
+    sealed = []
+
+    def derive_and_be_interrupted(self: Secret, purpose: str, mesh: str) -> bytes:
+        monkeypatch.undo()
+        sealed.append(keys.seal(b"content", b"", nonce))
+        return derive(self, purpose, mesh)
+
+    monkeypatch.setattr(Secret, "derive", derive_and_be_interrupted)
+    keys.open(b"", b"", nonce)
+    assert KeysInUse(FIXED, "announcement", "covey").open(sealed[0], b"", nonce) == b"content"
