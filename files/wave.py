@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from covey.errors import PermissionDenied
-from covey.mesh.internal import multicast_receivers, multicast_threshold
+from covey.mesh.internal import make_multicast_only, multicast_receivers, multicast_threshold
 from covey.util.logs import get_logger
 from covey.util.timers import wait_event
 
@@ -40,11 +40,11 @@ _MAX_LAG: Final = 1.0
 _WINDOW_TIME: Final = 0.6
 _MIN_WINDOW: Final = 2
 _MAX_WINDOW: Final = 64
-"""The wave is ahead of its middle member by the messages of that many seconds, within these limits. If multicast
-fails, each member gets a copy of those messages."""
+"""The wave is ahead of its middle member by the messages of that many seconds, within these limits. The sender
+keeps those messages in memory."""
 _STALL_TIME: Final = 10.0
 _FIRST_RETRY: Final = 15.0
-"""Seconds between the first two waves. One that fails costs copies, and fetching is nearly as fast."""
+"""Seconds between the first two waves. One that fails wastes time, and fetching is nearly as fast."""
 _POLL_INTERVAL: Final = 0.02
 _IDLE_INTERVAL: Final = 0.1
 
@@ -129,6 +129,7 @@ class Wave:
             receiver.order(Order(listen=True))
         wanted = {one.uuid for one in candidates}
         await self._node.publish(self._topic, b"")  # A topic has subscribers only once it exists.
+        make_multicast_only(self._node, self._topic)
         for _poll in _polls(_SUBSCRIBING_TIME):
             subscribers, _ = multicast_receivers(self._node, self._topic)
             if wanted <= subscribers:
@@ -190,7 +191,7 @@ class Wave:
             sent_at.append(time.monotonic())
 
     def _drop_stragglers(self, first: int) -> int:
-        """Remove the members that have finished, lag, or would get copies. Return the position of the middle one."""
+        """Remove the members that have finished, lag, or lack multicast. Return the position of the middle one."""
         sent_at = self._sent_at
         _, by_multicast = multicast_receivers(self._node, self._topic)
         present = self._scheduler.receivers

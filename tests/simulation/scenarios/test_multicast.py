@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from covey.mesh.internal import make_multicast_only
 from covey.mesh.topics.log.frames import ReceiverReport, Status
 from covey.mesh.topics.multicast.feed import Seat
 from covey.mesh.topics.subscription import inbox_of
@@ -239,12 +240,14 @@ class Studio:
     def members(self):
         return self.publisher.node.statistics().multicast_subscribers
 
-    async def start(self, world, options=lambda name: {}, members=4):
+    async def start(self, world, options=lambda name: {}, members=4, *, exact=False):
         link = world.link()
         self.publisher, *self.viewers = [
             await world.host(name, link).start_node(**options(name)) for name in ("publisher", *"abcd")
         ]
-        self.subscriptions = [await one.enter(one.call(one.node.subscribe, "t")) for one in self.viewers]
+        self.subscriptions = [
+            await one.enter(one.call(one.node.subscribe, "t", exact=exact)) for one in self.viewers
+        ]
         self.received = [[] for _ in self.viewers]
         for viewer, subscription, messages in zip(
             self.viewers, self.subscriptions, self.received, strict=True
@@ -473,6 +476,26 @@ async def test_repairs_that_a_member_does_not_read_end_its_membership(world, mon
     viewer.resume()
     await asyncio.sleep(3)
     assert not any(studio.missed())
+
+
+@pytest.mark.parametrize("exact", [True, False])
+@simulated
+async def test_an_exact_subscription_that_leaves_the_feed_of_a_multicast_only_topic_gets_no_copies(
+    world, exact
+):
+    studio = await Studio().start(world, exact=exact)
+    studio.publisher.call(make_multicast_only, studio.publisher.node, "t")
+    studio.viewers[0].stop()
+    await asyncio.sleep(3)
+    assert studio.members == 3
+    published_before = studio.published
+    studio.viewers[0].resume()
+    await asyncio.sleep(3)
+    await studio.burst(1, 10)
+    await asyncio.sleep(1)
+    former, *members = map(len, studio.received)
+    assert members == [studio.published] * 3
+    assert former < published_before if exact else former == studio.published
 
 
 @simulated
