@@ -6,3 +6,23 @@
     the sender      sending, with source, roster, scheduler and wave
     a receiver      inbox and download for the network; store, changes, staging, swap and state for the disk
 """
+
+# ruff: noqa: I001 - one import per module, not per name
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from covey.util.lazy_names import lazy_names
+
+if TYPE_CHECKING:
+    from .inbox import Arrival as Arrival, FileInbox as FileInbox
+    from .wire import Change as Change
+else:
+    __getattr__, __dir__, __all__ = lazy_names(
+        __name__,
+        {
+            ".inbox": "Arrival FileInbox",
+            ".wire": "Change",
+        },
+    )

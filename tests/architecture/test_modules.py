@@ -11,6 +11,7 @@ from types import ModuleType
 import pytest
 
 import covey.discovery.beacon
+import covey.files
 import covey.mesh
 import covey.messaging
 import covey.recording
@@ -150,7 +151,16 @@ def test_importing_covey_imports_no_dependencies() -> None:
 
 
 @pytest.mark.parametrize(
-    "package", [covey, covey.mesh, covey.messaging, covey.discovery.beacon, covey.recording, covey.security]
+    "package",
+    [
+        covey,
+        covey.mesh,
+        covey.messaging,
+        covey.discovery.beacon,
+        covey.files,
+        covey.recording,
+        covey.security,
+    ],
 )
 def test_type_checkers_see_the_lazy_names(package: ModuleType) -> None:
     tree = ast.parse(inspect.getsource(package))
