@@ -173,7 +173,8 @@ class Window:
         released = self.delivered - burst.delivered
         needed = _BURSTS_PER_WINDOW * released
         is_alone = piece.is_in_series and released == piece.size
-        # A real queue releases its pieces one by one, so this is no burst from a blocked loop.
+        # A blocked event loop acknowledges many pieces at once. If this piece was acknowledged alone, or with few
+        # others, the delay comes from a real queue, and the window must react to it.
         if is_alone or needed < burst.in_flight:
             return
         self.has_seen_queue = burst.has_seen_queue

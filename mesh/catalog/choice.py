@@ -113,7 +113,8 @@ def choose_given(host: str, details: Details, route: MeshRoute, answers: Verdict
     is_heard_at_own_address = route.is_heard and route.seen in details.hosts
     is_reached_directly = route.is_local or route.port or is_heard_at_own_address
     if is_reached_directly:
-        return Choice((host,))  # This machine reaches the node, so it takes the user's word without a probe.
+        # This machine reaches the node directly, so the address that the user named needs no probe.
+        return Choice((host,))
 
     address = ip_address(host)
     if _is_behind_nat(details, route):

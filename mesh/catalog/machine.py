@@ -250,7 +250,8 @@ class OwnMachine:
         if seen:
             is_direct = all(host in self.hosts for host in seen)
         else:
-            is_direct = self._is_direct  # Without a seed on another machine, there is no new evidence.
+            # Only a seed on another machine can reveal NAT, so keep the previous result.
+            is_direct = self._is_direct
         if (name, is_direct) != (self._name, self._is_direct):
             self._name = name
             self._is_direct = is_direct

@@ -203,7 +203,8 @@ class Dialer:
         self, record: PeerRecord, at_port: _PortProbe, interim: _Interim, *, is_distant: bool
     ) -> Evidence:
         """Probe a peer's port. If a hub knows the peer, a refusal may come from a firewall."""
-        # The lookup takes two round trips, so for a distant peer it does not wait for the refusal.
+        # Asking the hubs about the peer takes two round trips. For a distant peer, ask at once, instead of only after
+        # its port has refused the probe.
         early_lookup = asyncio.create_task(self._look_up(record), name="lookup") if is_distant else None
         try:
             found = await at_port()

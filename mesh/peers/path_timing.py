@@ -102,8 +102,8 @@ class PathTiming:
         self.timed_at = now
         if seconds is None:
             return
-        # Lower the kernel's value, which may include a queue. The first sample is not used for that, because it may be
-        # too short.
+        # Lower `_kernel_rtt` to this sample, because the kernel's measurement may include time in a queue. The first
+        # sample is not used for that, because it may be too short.
         if self.is_timed:
             self._kernel_rtt = min(self._kernel_rtt, seconds)
         self.round_trips = (min(seconds, MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]

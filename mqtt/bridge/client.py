@@ -271,7 +271,7 @@ class BrokerClient:
             await asyncio.wait([reply], timeout=_STALL_TIME)
 
     async def _release(self, messages: dict[int, Outgoing], requests: dict[int, _Request]) -> None:
-        """Stop waiting for those of these packets that are still unanswered, although the broker has read them."""
+        """Stop waiting for answers to the given packets, which the broker is known to have read."""
         for identifier, message in messages.items():
             if self.in_flight.get(identifier) is message:
                 self._warn_of_drops()
@@ -470,6 +470,6 @@ class BrokerClient:
 
 
 def _is_first_pending(earlier: dict[int, Any], pending: dict[int, Any]) -> bool:
-    """Return whether the oldest of the packets that were unanswered earlier still is."""
+    """Return whether the oldest packet in `earlier` is still in `pending`, and so has had no answer."""
     identifier = next(iter(earlier), 0)
     return identifier in pending and pending[identifier] is earlier[identifier]

@@ -22,7 +22,7 @@ _TAGS = 127
 
 
 class Stamps:
-    """The identifiers for a set of inward filters."""
+    """Makes MQTT Subscription Identifiers that encode the inward filters and the time of subscribing."""
 
     def __init__(self, filters: Iterable[str]) -> None:
         self._tag = 1 + zlib.crc32("\0".join(sorted(filters)).encode()) % _TAGS
@@ -32,7 +32,10 @@ class Stamps:
         return self._tag * _PERIOD + _ticks() % _PERIOD
 
     def ages(self, identifiers: Iterable[int]) -> list[int]:
-        """Return the seconds since each of these filters' identifiers was made; negative if the clock was set back."""
+        """Return the age in seconds of each identifier that was made for this object's filters; skip the others.
+
+        An age is negative if the clock was set back.
+        """
         own = (identifier for identifier in identifiers if identifier // _PERIOD == self._tag)
         return [((_ticks() - stamp + _PERIOD // 2) % _PERIOD - _PERIOD // 2) * _TICK for stamp in own]
 

@@ -89,9 +89,10 @@ class OtherBroker:
         return page
 
     def read_clock(self, its_time: float, asked: float, answered: float) -> None:
-        """Estimate the shifts from the other broker's time, which it has read between `asked` and `answered`."""
+        """Estimate the offset of the other broker's clock, which showed `its_time` between `asked` and `answered`."""
         self.shift = asked - its_time
-        # Most clocks agree, and a slow answer must not move a value's date behind that of an older one.
+        # The offset of the other clock lies between `asked - its_time` and `answered - its_time`. Most clocks agree, so
+        # take the possible offset that is nearest to 0. A slow answer could otherwise date a value before an older one.
         self.date_shift = min(max(0.0, self.shift), answered - its_time)
 
     def set_will(self, topic: str, will: Retained | None) -> None:
@@ -127,7 +128,10 @@ class OtherBrokers(dict[UUID, OtherBroker]):
             other.enqueue()
 
     def clock_changed(self) -> None:
-        """Make the other brokers read this one's state and clock again. Their answers contain their own clocks."""
+        """Make the other brokers read this broker's state and clock again.
+
+        Their answers tell this broker their clocks in turn.
+        """
         for other in self.values():
             other.has_gap = True
             other.enqueue()
@@ -148,7 +152,7 @@ class OtherBrokers(dict[UUID, OtherBroker]):
             return True
         if batch.origin is not None:
             publisher, _ = batch.origin
-            # The publisher's broker has had its turn, so it is no candidate.
+            # The publisher's broker has already had the chance to deliver the message, so it is no candidate.
             rivals.pop(publisher, None)
         connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected, key, topic)]
         if is_connected:

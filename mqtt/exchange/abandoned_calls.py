@@ -17,7 +17,7 @@ class _Call(NamedTuple):
 
 
 class AbandonedCalls:
-    """The abandoned calls of each connected client.
+    """The calls that each connected client has been sent, but whose callers no longer wait for an answer.
 
     Args:
         lifetime: seconds after which a call no longer counts, because its client may never answer it.
@@ -44,7 +44,7 @@ class AbandonedCalls:
         self._calls.setdefault(session, {})[label] = _Call(service, number, timer)
 
     def note_answer(self, session: ClientSession, service: str, number: int) -> None:
-        """Stop counting the calls up to one that a client has answered, because they no longer keep it busy."""
+        """Stop counting a client's calls up to `number`. It has answered that one, so they no longer keep it busy."""
         for label, call in list(self._calls.get(session, {}).items()):
             if call.service == service and call.number <= number:
                 self._remove(session, label)

@@ -31,7 +31,7 @@ class _Deferred(NamedTuple):
 
 
 class ClientOrder(Generic[Cover]):
-    """Defers messages for the clients whose covers are behind.
+    """Defers a client's messages while one of its covers, the broker's subscriptions in the mesh, lags behind.
 
     Args:
         clients_of: returns the sessions that rely on a cover.
@@ -49,7 +49,7 @@ class ClientOrder(Generic[Cover]):
         self._serials = count()
 
     def fall_behind(self, publisher: UUID, cover: Cover) -> None:
-        """Note that a publisher's next messages may overtake those for a cover."""
+        """Note that a cover lags behind, so that other covers may bring a publisher's later messages first."""
         # How far the cover has got is unknown until its next message, so its clients wait for everything.
         self.behind.setdefault(publisher, {})[cover] = 0
 

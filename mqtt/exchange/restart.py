@@ -23,7 +23,7 @@ class Stop(Value):
     """The record of an orderly stop in a broker's file.
 
     Attributes:
-        positions: how far the broker's covers had got.
+        positions: how far the broker's subscriptions in the mesh had got.
         received: by topic, the timestamp of the kept value that all its subscriptions have received or queued.
         shared_elsewhere: the group and the filter of each shared subscription that has members at another broker.
             That broker delivers the messages of the downtime, so looking back would deliver them twice.

@@ -83,7 +83,7 @@ _ERROR_MARK = encode_property(USER, ("error", "true"))
 
 
 class _Offer(NamedTuple):
-    """A service of clients."""
+    """A service that MQTT clients provide, and that the broker's node offers in the mesh for them."""
 
     task: asyncio.Task[None]
     """The task that offers the service in the mesh."""
@@ -324,7 +324,7 @@ class Services:
         own = self._node.own_services
         if service in own:
             raise PacketRefused(QUOTA, f"the broker's node already offers {service[:80]!r}")
-        # `_offers` includes the services whose providers are offline, which keep their place.
+        # `_offers` includes the services whose providers are offline, which still count towards `MAX_SERVICES`.
         if len(own.union(self._offers)) >= MAX_SERVICES:
             raise PacketRefused(QUOTA, f"the broker's node already offers {MAX_SERVICES} services")
 
@@ -347,7 +347,8 @@ class Services:
         proxied = self._dispatcher.proxied
         proxied.add(service)
         try:
-            # An offline provider keeps its place among the node's services, so that it can return.
+            # While a provider is offline, its service still counts towards the node's limit, so that there is room when
+            # the provider returns.
             while self._router.subscribers(f"{SERVE}{service}/+") and not self._is_draining:
                 if not self._providers(service):
                     await next_change()

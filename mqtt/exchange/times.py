@@ -35,7 +35,7 @@ _HALF_TICK: Final = 5e-7
 
 
 def moved(date: Date, seconds: float) -> Date:
-    """Return a date by a clock that is some seconds ahead. The values that stand for none or an unknown one stay."""
+    """Return a date by a clock that is `seconds` ahead. `NO_DATE` and `UNKNOWN_DATE` are returned unchanged."""
     return date if date in (NO_DATE, UNKNOWN_DATE) else Date(date + seconds)
 
 

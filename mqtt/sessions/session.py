@@ -129,7 +129,8 @@ class ClientRoute(NamedTuple):
     @classmethod
     def of(cls, matching: Sequence[Subscription]) -> ClientRoute:
         """Combine subscriptions of one session."""
-        # The copy must satisfy each of them: it has the highest QoS, and is left out only if all have No Local.
+        # One copy of a message serves all these subscriptions. It gets their highest QoS, and is withheld from its own
+        # publisher only if all of them have No Local.
         qos = 0
         no_local = True
         as_published = False
@@ -467,7 +468,8 @@ class ClientSession:
 
     def flush(self) -> None:
         """Send as many queued messages as the client accepts."""
-        self.note_change()  # Every new message and every acknowledgement leads here.
+        # `flush` follows every new message and acknowledgement, so the journal misses no change.
+        self.note_change()
         outlet = self.outlet
         while outlet is not None:
             # Live messages wait for the retained ones, which are older and would otherwise replace them at the client.
@@ -667,7 +669,7 @@ class ClientSession:
     # -- the broker's file
 
     def start_journal(self, journal: SessionJournal) -> None:
-        """Have the session stored, with the messages that it has already."""
+        """Begin to record the session for the broker's file, including the messages that it already has."""
         if self._journal is None:
             self._journal = journal
             self._serial = journal.next_serial()

@@ -159,7 +159,8 @@ def _without_replaced(batch: Batch, began: int, current: set[tuple[str, int]]) -
             rows.append(row)
         elif (row.name, row.time) in current:
             rows.append(row.as_earlier())
-    # The gaps of a summary are real losses, so its reason must stay.
+    # The messages that a `SUMMARY` batch lacks are real losses. Keep its reason, because with `Reason.EARLIER` the
+    # subscriber would not count them.
     if batch.retention is Retention.SUMMARY:
         return batch_of_rows(batch.until, batch.last, rows, batch.reason, batch.retention)
     return batch_of_rows(batch.until, batch.last, rows, Reason.EARLIER)

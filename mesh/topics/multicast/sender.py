@@ -140,7 +140,8 @@ class FeedSender:
             self._key_end = 0
         elif receiver.first_frame is not None:
             self._waiting.remove(receiver)
-        # If no receiver has started, discard the frames before the next one's first frame, which nobody will get.
+        # If no receiver has started, nobody will get the frames before `_newcomer_frame`, where the next waiting
+        # receiver starts, so discard them.
         if not self._started:
             self.queue.discard(self._newcomer_frame)
         self._release()
@@ -458,8 +459,9 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
     if len(record) <= piece:
         return pack(feed, first, FIRST | last_flags) + record
     count = (len(record) + piece - 1) // piece
-    # Packing each header would cost more than copying its piece. Apart from one carry, only their ends differ.
-    # So each datagram has three parts: the shared start of its header, the last two bytes of that, and its piece.
+    # Packing each header would cost more than copying the datagram's data. The headers differ only in their last two
+    # bytes, except that the datagram number may carry once into its higher bytes. So each datagram is joined from three
+    # parts: the shared start of the header, its own last two bytes, and its piece of the record.
     head = pack(feed, first, FIRST)
     last = pack(feed, first + count - 1, last_flags)
     low = first & 255

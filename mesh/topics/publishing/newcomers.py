@@ -85,7 +85,8 @@ class Newcomers:
         awaited = []
         for uuid, needs_from in self._needs_from.items():
             if 2 * (recent.added_bytes + size - needs_from) > recent.max_size:
-                # Counting from the start of the wait keeps a series of newcomers from prolonging it.
+                # Each deadline counts from `began`, the start of this wait. Otherwise subscribers that enter one after
+                # another could prolong the wait without end.
                 timeout = timeouts.FIRST_SUBSCRIBERS.at(self._host.round_trip(uuid))
                 is_late = self._clock() > began + timeouts.MAY_BE_BUSY
                 if is_late and self._host.excuses(uuid, began):

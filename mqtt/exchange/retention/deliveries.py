@@ -297,7 +297,7 @@ class Deliveries:
         was_routed = seen is not None and seen.payload_hash == hash(will.payloads[0])
         self._mark_seen(will, at)
         if not was_routed and self._router.has_subscribers(topic):
-            # The last words may still arrive, so subscribers get this copy only if they have not after a delay.
+            # The will may still arrive from the mesh, as last words. Wait, and send this copy only if it has not.
             loop = asyncio.get_running_loop()
             loop.call_later(_CORRECTION_DELAY, self._route_missed_will, will, self._seen[hash(topic)])
 
@@ -321,7 +321,7 @@ class Deliveries:
 
 
 def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> bool:
-    """Whether those who got last words need a value although it is older, because they have proved false."""
+    """Whether `value` proves the last words `will` false, so that subscribers need it although it is older."""
     if as_rank(Date(value.sent)) > will.sent:
         return False
     running = () if value.stored else (value.sender.uuid,)

@@ -27,7 +27,10 @@ not all adopt and announce them."""
 
 
 class Ownership:
-    """Takes over messages and gives them up, and states them for other brokers."""
+    """Makes this broker the owner of retained messages, or ends that, and tells the other brokers.
+
+    The owner of a message is the one broker that keeps it in the mesh.
+    """
 
     def __init__(self, shared: RetentionState, ranking: Ranking) -> None:
         self._uuid = shared.uuid

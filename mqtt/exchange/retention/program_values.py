@@ -103,7 +103,7 @@ class ProgramValues:
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
         self._messages.predecessors.replace_pending(topic, sent)
         self._messages.predecessors.add(topic, Predecessor.of_value(deletion))
-        if deletion.stored:  # Only a keeper's deletion needs this; subscribers get any other live.
+        if deletion.stored:  # Subscribers have already got any deletion that does not come from a keeper.
             self._deliveries.offer_deletion(topic, sent)
 
     def yield_to(self, value: TopicMessage[Any]) -> None:
@@ -152,7 +152,9 @@ class ProgramValues:
         if known.presumed_dead is not None:
             # The value also replaces the message before the will, which a file may still have.
             at = time_replaced_by(at)
-            if known.owner == self._uuid:  # Keepers must not fall back on a will that may yet prove false.
+            if known.owner == self._uuid:
+                # Erase the presumed will from keepers too. It may yet prove false, and must not become their value
+                # again.
                 self._ownership.forget(topic)
         if outlasts and has_content and self._messages.has_room(batch):
             batch.retain = True

@@ -70,7 +70,7 @@ class Replication:
         known = self._messages.get(change.topic)
         if location != self._uuid:  # The client has not moved here.
             return None
-        if known is None or known.owner != self._uuid:  # This broker has no message to defend.
+        if known is None or known.owner != self._uuid:  # This broker owns no message on the topic.
             return None
         if known.at < since:  # The message is from before the client came.
             return None
@@ -138,13 +138,15 @@ class Replication:
         is_replaced_already = change.at <= time_replaced_by(will.at)
         if is_replaced_already or not dating.sent:
             return False
-        # A broker whose clock is behind replaces the will with the next possible `at`, which is no date. If the will
-        # has replaced another, the message from before both has that `at` too.
+        # A broker whose clock is behind gives the change that replaces the will the smallest possible `at`, which does
+        # not show when it was made. But if this will has replaced another, the message from before both wills has that
+        # same `at`. So the will outranks such a change only if `predecessors` knows it as an earlier message.
         has_next_at = change.at <= next_tick(will.at)
         origin = change.origin or change.at
         if has_next_at and not self._messages.predecessors.has_message(change.topic, origin, change.payload):
             return False
-        # Without present dates, the recorded ones are still comparable.
+        # If the date of the change or of the will is unknown by the present clock, compare the times that were recorded
+        # for them instead.
         has_dates = dating.sent != UNKNOWN_DATE and self._dates.rank_of(will) != -math.inf
         changed_at = dating.sent if has_dates else change.at
         will_dating = self._dates.present_dating(change.topic, will.dating) if has_dates else will.dating
@@ -190,7 +192,8 @@ class Replication:
         # The sender is the owner from now on, so this broker's value must leave the mesh.
         if known is not None and known.owner == self._uuid:
             is_replaced_by_news = bool(change.payload) and not change.is_repeated
-            # Keepers must not fall back on this value when the new one expires, or on a will that has proved false.
+            # Erase this broker's value from keepers too. They would otherwise serve it again when the new one expires,
+            # or serve a will that has proved false.
             if is_replaced_by_news or (was_presumed and not is_presumed):
                 self._ownership.forget(topic)
             else:
@@ -236,6 +239,8 @@ def _refutes_will(change: Retained, broker: UUID, known: RetainedMessage) -> boo
     if known.presumed_dead is None or change.presumed_dead is not None:
         return False
     binds_only_brokers = not change.payload and change.sent == 0.0
-    # The tombstone with which `PresumedWills.withdraw_wills` ends a false will is earlier.
+    # A tombstone without a date means that the sender has yielded to a program's value, unless
+    # `PresumedWills.withdraw_wills` has made it to end a false will. That kind is no later than the change that the
+    # will has replaced.
     has_yielded = binds_only_brokers and change.at > time_replaced_by(known.at)
     return broker == known.presumed_dead or not has_yielded

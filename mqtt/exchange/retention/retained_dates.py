@@ -99,7 +99,7 @@ class RetainedDates:
     # -- corrections, for topics that have a message or deletion
 
     def estimate(self, value: TopicMessage[Any]) -> bool:
-        """Infer an unknown date from the file from another value on its topic; return whether that has succeeded.
+        """Estimate the date of a restored message from another value on its topic; return whether that succeeded.
 
         If only the present clock is wrong, the recorded date is still comparable with the other value's timestamp.
 
@@ -115,13 +115,14 @@ class RetainedDates:
             return False
         date = value.sent + lead
         if date > self._started_at + _TOLERANCE:
-            # The estimate lies in the future, so a second clock was wrong.
+            # The estimate is later than this broker's start, which is impossible for a message from its file. Another
+            # clock must have been wrong too, so the estimate is useless.
             return False
         self._estimates[topic] = Date(min(date, self._started_at))
         return True
 
     def preserve_order(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
-        """Date a topic's state after a value that it has replaced; return whether its date has changed.
+        """Date a topic's message or deletion after a value that it has replaced; return whether the date changed.
 
         Any other value is recorded as replaced if it is older.
 
@@ -139,7 +140,7 @@ class RetainedDates:
         return False
 
     def _outrank(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
-        """Date a topic's state just after a value that outranks it, or just before it if it is a copy of that."""
+        """Date a topic's message or deletion just after `value`, or just before it if the message is its copy."""
         # Even with right clocks, a replaced value can have the later date, because a broker dates its copy of a value
         # slightly early. Such a small lead does no harm while the publishers run, because readers then get the original
         # too.

@@ -41,7 +41,7 @@ _log = get_logger(__name__)
 
 
 class Retention:
-    """Applies the changes of this broker's clients and of its file, and connects the parts that do the rest.
+    """Applies the changes of this broker's clients and of its file, and wires up this package's other classes.
 
     Args:
         uuid: the uuid of this broker's node.
