@@ -206,6 +206,16 @@ async def test_a_busy_member_delays_nobody_who_does_not_need_it(world, how, has_
     assert seconds < (1.2 if has_third else 2.2)  # Without a census, a node listens for two seconds.
 
 
+@simulated
+async def test_a_job_that_has_found_only_a_busy_member_does_not_claim_to_be_alone(world, caplog):
+    secret = covey.Secret.generate()
+    mesh = await Mesh(world).start(has_third=False, secret=secret)
+    mesh.pause("blocked")
+    await asyncio.sleep(3)
+    await mesh.job(lambda node: node.publish("other/topic", 1, wait=True), secret=secret)
+    assert "no other node was found" not in caplog.text
+
+
 @SITUATIONS
 @simulated
 async def test_a_timeout_names_the_busy_member(world, how, has_third):
