@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any, Final, Generic, TypeVar
 
@@ -20,6 +21,7 @@ INTERNAL: Final = "$covey/"
 _SHARE: Final = "$share/"
 RESERVED: Final = (CALL, ANSWER, ERROR, SERVE, STATUS, _SHARE, INTERNAL)
 """Prefixes of topics that have a meaning to the broker, and do not pass between clients and the mesh."""
+_TRANSFER = re.compile(r"blocks/[^/]+/\$(transfer/|relay$)")
 _MAX_PATTERN = 4096
 """Maximum length of a covey pattern, in bytes."""
 MAX_LEVELS = 200
@@ -35,6 +37,11 @@ T = TypeVar("T")
 def contains_wildcard(text: str) -> bool:
     """Whether a text contains one of MQTT's wildcard characters."""
     return "+" in text or "#" in text
+
+
+def is_of_transfer(name: str) -> bool:
+    """Whether a topic or a service carries the blocks of `covey send`, which are only for members."""
+    return "$" in name and _TRANSFER.match(name) is not None
 
 
 def check_name(name: str) -> None:
