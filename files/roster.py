@@ -46,6 +46,7 @@ class Machine:
     Attributes:
         aliases: the names by which a sender can choose it.
         inbox_id: empty until it has answered.
+        stands_in: whether it is an agent that was found without the inbox, which another program there may open.
         is_gone: whether it has left the mesh, or no longer has the inbox.
         found_at, heard_at: when it was found, and when it has last reported, in `Roster.seconds`.
         idle: the seconds for which it has been silent, or its disk has made no progress.
@@ -57,6 +58,7 @@ class Machine:
         self.address = address
         self.aliases = {name, *aliases}
         self.inbox_id = ""
+        self.stands_in = False
         self.is_gone = False
         self.found_at = 0.0
         self.heard_at = 0.0
@@ -86,6 +88,8 @@ class Machine:
         """
         if not self.address:  # Only other members have seen this one.
             return self.name in later.aliases
+        if self.stands_in and self.is_gone and not self.inbox_id:
+            return self.address == later.address
         has_same_inbox = bool(self.inbox_id) and self.inbox_id == later.inbox_id
         has_ended_before = self.is_gone and self.heard_at <= later.found_at
         signs = has_same_inbox, self.name == later.name, self.address == later.address, has_ended_before

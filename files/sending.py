@@ -257,6 +257,7 @@ class Sending:
                 address = peer.endpoint.partition("://")[2].rpartition(":")[0].strip("[]")
                 machine = Machine(machine_name(self._node, peer), address, aliases)
                 if peer.uuid not in providers:
+                    machine.stands_in = True
                     machine.trouble = "it does not have that inbox"
                 self._roster.add(peer.uuid, machine)
         has_changed = False

@@ -11,7 +11,9 @@ import covey
 import covey.blocking
 from covey.files import wire
 from covey.files.calls import open_stream
+from covey.files.roster import Roster
 from covey.files.staging import Staging
+from covey.mesh.headers import HEADER_HOST
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.http.api import WebApi
 from covey.mqtt.http.listener import HttpListener
@@ -116,6 +118,20 @@ async def test_names_and_tags_choose_machines_and_missing_ones_fail(start, sourc
     assert await chosen(tags="gpu") == await chosen(to="a") == [("a", "outdated")]
     assert await chosen(to="nobody", wait=0) == [("nobody", "failed")]
     assert await chosen(inbox="other", wait=0) == [("", "failed")]
+
+
+async def test_a_receiver_answers_for_its_agent_even_if_it_is_found_later(start, source, monkeypatch):
+    agent = await start("agent", headers={HEADER_HOST: "gpu1"})
+    await agent.join("gpu")
+    head = await start("head")
+    await until(lambda: any(peer.groups for peer in head.peers()))
+    added = []
+    add = Roster.add
+    monkeypatch.setattr(Roster, "add", lambda *arguments: added.append(add(*arguments)))
+    sending = asyncio.create_task(covey.send_files(head, source, tags="gpu", wait=PATIENT))
+    await until(lambda: added)
+    await start("trainer", "trainer")
+    assert outcomes(await sending) == [("trainer", "updated")]
 
 
 async def test_machines_of_one_name_count_as_two_and_one_failure_spares_the_other(start, source, tmp_path):
