@@ -341,6 +341,20 @@ def test_modes_are_copied_without_special_bits_and_no_folder_is_widened(inbox, n
     assert modes == [0o755, 0o755, 0o700, 0o510, 0o770]
 
 
+@pytest.mark.parametrize("folder", ["data", "data/dropped"])
+def test_a_read_only_folder_fails_before_the_swap_if_that_could_not_finish(
+    inbox, new, file_system, monkeypatch, folder
+):
+    # The tests may run as root, whom no mode stops.
+    monkeypatch.setattr(os, "access", lambda path, _: path != os.fsencode(inbox / folder))
+    if folder == "data" or file_system == "no hard links":
+        with pytest.raises(TransferError, match=f"may not write to .*{folder}'"):
+            deliver(new, inbox)
+        assert read_tree(inbox / "data") == OLD
+    else:
+        assert deliver(new, inbox).kept == 1
+
+
 @pytest.mark.parametrize(
     "tree", [{"A": b"1", "a": b"2"}, {"A": None, "a": None}, {"A": b"1", "a": Link("A")}]
 )
