@@ -35,9 +35,9 @@ CERTIFICATE_FILE = "mqtt-certificate.pem"
 _log = get_logger(__name__)
 _VALIDITY = timedelta(days=3650)
 _RSA_BITS = 2048
-"""Many devices, such as those with Tasmota, support RSA only."""
+"""The size of a generated key, which is RSA because many devices, such as those with Tasmota, support no other."""
 _MAX_COMMON_NAME = 64
-"""The limit of X.509."""
+"""The longest common name that X.509 allows in a certificate."""
 _MAX_FILE_SIZE = 1 << 20
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN (?:X509 )?CERTIFICATE-----([^-]*)-----END")
 _ESCAPED_NEWLINE = re.compile(rb"\\[nr]")

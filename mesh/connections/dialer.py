@@ -111,7 +111,11 @@ class Dialer:
 
     @contextmanager
     def _port_for(self, uuid: UUID) -> Iterator[int]:
-        """Yield the port for a peer's dial-back: 0 for the mailbox, or an extra one if routes miss the peer's link."""
+        """Yield the port at which a peer should dial back; 0 stands for the mailbox.
+
+        If the routing table does not lead to the peer's link, the port is an extra one that is bound to that link's
+        interface.
+        """
         listening = None
         if interface := self._interface_to_bind(uuid):
             # If no port is free, or sockets cannot be bound to an interface, fall back to the mailbox, which the peer

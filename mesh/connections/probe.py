@@ -254,7 +254,7 @@ class Prober:
             self._report(uuid, Evidence.ACCEPTS)
 
     def _take_renewal(self, uuid: UUID) -> bool:
-        """Return whether another probe of a peer has been requested, and begin a new period."""
+        """Return whether another probe of a peer has been requested since the last call, and clear that request."""
         is_renewed = uuid in self._renewed
         self._renewed.discard(uuid)
         return is_renewed

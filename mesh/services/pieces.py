@@ -38,7 +38,7 @@ Lane: TypeAlias = tuple[int, bool]
 
 
 def request_lane(number: int) -> Lane:
-    """Return the lane of a call's request."""
+    """Return the `Lane` of a call's request: the key of the queue in which its pieces stay in order."""
     return number, False
 
 

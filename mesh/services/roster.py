@@ -64,7 +64,7 @@ class Roster(Generic[C]):
         """The providers that can be expected to answer. If there are none, failures are blamed on the requests, and no
         provider is restricted."""
         self._handicapped: dict[C, None] = {}
-        """The evasive and the failing providers, whose places depend on whether there are better ones."""
+        """The evasive and the failing providers, whose ranks depend on whether there are better ones."""
         self._alarms: list[tuple[float, bytes, C]] = []
         """A heap of the times at which a provider must be ranked again, because its pause ends. Random bytes break
         ties."""
@@ -207,7 +207,7 @@ class Roster(Generic[C]):
 
     @property
     def next_alarm(self) -> float:
-        """The loop time at which `advance` may change a place."""
+        """The loop time at which a provider's pause ends, so that `advance` must rank it again."""
         return self._alarms[0][0] if self._alarms else inf
 
     def advance(self, now: float) -> None:

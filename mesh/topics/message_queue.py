@@ -108,7 +108,7 @@ class MessageQueue:
         return self._batches_read, self._waiting, self.dropped
 
     def _make_room(self) -> None:
-        """Drop or reserve the oldest messages until the queue is within its limits."""
+        """Drop the oldest messages, or set aside those that must not be lost, until the queue is within its limits."""
         if self._queued_values is None:
             self._queued_values = Counter(
                 series for messages, _, _ in self._batches for series in _values_in(messages).values()
@@ -155,7 +155,10 @@ class MessageQueue:
         self._drop(messages[start:])
 
     def _spare(self, series: _Series, value: Messages) -> None:
-        """Reserve a kept value in place of its predecessor, or drop it if too many are reserved."""
+        """Set a kept value aside so that a full queue does not drop it, unless too many are set aside already.
+
+        The value replaces the one that was set aside for the same topic and sender.
+        """
         if series in self._spared:
             self._drop(self._release(series)[0])
         size = size_of(value)

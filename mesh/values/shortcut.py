@@ -55,7 +55,10 @@ class Shortcut:
         """The keys under which the text of a `datetime` becomes a `datetime` again, outside of untyped parts."""
 
     def fits(self, value: Any) -> bool:
-        """Return whether a value has no key that needs the walk, and only the types of JSON, apart from typed times."""
+        """Return whether pydantic can read a value directly, without `ModelReader` adapting it part by part.
+
+        The value must have none of the `walked_keys`, and only the types of JSON, apart from times in typed fields.
+        """
         if _ROOT in self._walked_keys:
             return False
         level = [value]

@@ -39,7 +39,10 @@ _CONNECT_TIMEOUT = 30.0
 """Seconds to wait for CONNACK."""
 _CLOSE_TIMEOUT = 0.5
 _RECEIVE_MAXIMUM = 0xFFFF
-"""A broker drops whatever overflows this window and its queue; mosquitto's defaults allow 1020 retained messages."""
+"""The number of unacknowledged messages that the broker may send to the bridge; the most that MQTT allows.
+
+A broker drops whatever overflows this window and its queue; mosquitto's defaults allow 1020 retained messages.
+"""
 _MAX_IN_FLIGHT = 1000
 _MAX_BUFFERED = 16 << 20
 """Maximum bytes buffered in each direction: sent but unacknowledged, and received but not yet handled."""

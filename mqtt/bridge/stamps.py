@@ -18,7 +18,10 @@ _TICK = 4
 _PERIOD = 1 << 21
 """Ticks after which the identifiers repeat, or 97 days."""
 _TAGS = 127
-"""The sets of filters that differ in the remaining 7 of 28 bits. Only `LOOKUP` has the tag 0."""
+"""The number of tags, which tell sets of filters apart.
+
+A tag takes the 7 of an identifier's 28 bits that the time leaves free. Only `LOOKUP` has the tag 0.
+"""
 
 
 class Stamps:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
 _MAX_INHERITED = 1000
-"""The positions that a short run passes on. A loop of restarts would otherwise accumulate them."""
+"""The most positions that a run copies from the previous one. A loop of restarts would otherwise accumulate them."""
 
 
 class Stop(Value):

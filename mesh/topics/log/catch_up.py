@@ -152,7 +152,7 @@ def _number_before_floor(topic: Topic, at_floor: int, began: int, floor: int) ->
 
 
 def _without_replaced(batch: Batch, began: int, current: set[tuple[str, int]]) -> Batch:
-    """Leave out the kept values that had been replaced when a subscription began, and mark the others."""
+    """Leave out the kept values that were outdated when a subscription began; mark those still current as earlier."""
     rows = []
     for row in batch.rows():
         if row.time > began or not row.flags & KEEP:

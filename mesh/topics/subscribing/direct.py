@@ -38,7 +38,7 @@ class _Keeper:
 
 
 class DirectWriters:
-    """Declines and requests the keepers' copies for all subscriptions of a node.
+    """Tells keepers whether to send copies of a writer's values, which a subscription may get directly instead.
 
     Args:
         node: the UUID of this node.

@@ -54,7 +54,7 @@ class _Seen(NamedTuple):
     """False for the value of a running program, which a deletion spares."""
     older_hash: int | None = None
     older_until: Instant = _BEFORE_ALL
-    """An older value that has arrived since, and which the subscriptions from `until` to this time have received."""
+    """The subscriptions made from `until` to this time have received an older value, which arrived after this one."""
     source: tuple[str, int] | None = None
     """For a value from the mesh, its topic and its publisher's timestamp, which identify it after a restart."""
 

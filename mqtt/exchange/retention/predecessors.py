@@ -21,7 +21,7 @@ from covey.util.bounded import BoundedTable
 from ..times import Date, Origin, StatementTime, Timestamp
 
 _MAX_TOPICS = 200_000
-"""As many topics as can have a retained message or a tombstone."""
+"""The most topics that have a record: as many as can have a retained message or a tombstone."""
 _MAX_PENDING = 50_000
 """The topics whose values from programs are remembered until a change replaces them."""
 _MAX_PUBLISHERS = 8

@@ -68,7 +68,7 @@ class ProgramValues:
         self._presumed_wills = presumed_wills
 
     def learn(self, value: TopicMessage[Any]) -> None:
-        """Apply a deletion or a will from the mesh that no broker has stated, so that it outlasts its sender."""
+        """Apply a deletion or a will that comes from the mesh and not from a broker, so that it outlasts its sender."""
         self._dates.follow_clock()
         if value.sender.uuid in self._brokers and not value.stored:
             self._follow_owner(value)

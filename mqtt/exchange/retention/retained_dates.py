@@ -54,7 +54,7 @@ class RetainedDates:
         self._on_step = on_step
         self._steps = ClockSteps()
         self._followed = 0
-        """The nanoseconds of steps that the dates include."""
+        """The nanoseconds by which the dates have been moved so far, to follow steps of the clock."""
         self._started_at = time.time()
         self._recorded: dict[str, Date] = {}
         """The dates from the file. A topic with another date has changed since."""
