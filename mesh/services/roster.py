@@ -21,8 +21,8 @@ C = TypeVar("C", bound=Candidate)
 _OPEN = 0
 _UNCERTAIN = 1
 _OCCUPIED = 2
-"""The first part of a rank: a provider has a free slot as far as the caller knows, may have one, or is occupied by the
-caller's own calls."""
+"""The first part of a provider's rank. As far as the caller knows, the provider has a free slot (`_OPEN`), may have one
+(`_UNCERTAIN`), or is full with the caller's own calls (`_OCCUPIED`)."""
 MAY_BE_FREE: Final = (_OCCUPIED,)
 """The providers that rank below this are worth asking for a call that has not been sent."""
 MAX_OVERFILL: Final = 2

@@ -43,7 +43,7 @@ _VERSION_4 = (
         WHEN NOT EXISTS (SELECT 1 FROM deliveries WHERE batch = old.batch)
         BEGIN DELETE FROM batches WHERE id = old.batch; END""",
 )
-"""See `sessions.py`."""
+"""The statements that version 4 adds, for the persistent sessions of `sessions.py`."""
 _LAST_STOP = "CREATE TABLE IF NOT EXISTS last_stop (written_at REAL NOT NULL, content BLOB NOT NULL)"
 """A `Stop`, which counts only while `broker` has the same `written_at`. Any later write thus invalidates it, even one
 by a release that does not know this table, so the table needs no new version."""
