@@ -44,7 +44,7 @@ _FIXED_BODY: Final = {
     0xD0: 1, 0xD1: 2, 0xD2: 4, 0xD3: 8,            # int
     0xD4: 2, 0xD5: 3, 0xD6: 5, 0xD7: 9, 0xD8: 17,  # fixext
 }  # fmt: skip
-"""The size of a fixed-length body."""
+"""The size in bytes of each MessagePack type whose body has a fixed length."""
 _SIZED_BODY: Final = {
     0xC4: (1, 0), 0xC5: (2, 0), 0xC6: (4, 0),  # bin
     0xC7: (1, 1), 0xC8: (2, 1), 0xC9: (4, 1),  # ext
