@@ -652,7 +652,7 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
             assert "did not connect in time" in caplog.text, delay
         served.append(bool(received))
     assert served[0]
-    assert served[-1] == waits_for_backlog
+    assert served[-1] == (not has_failed)  # Only a normal end waits for a late subscriber.
 
 
 @pytest.mark.parametrize(("delay", "is_cut_off"), [(0.8, False), (0.85, False), (0.85, True)])

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from covey.security import key_file
+from covey.security import key_file, secret
 from covey.security.secret import Secret, Successor
 from tests.simulation import simulated
 from tests.simulation.explorer.security import MESH, Certificates
@@ -21,6 +21,7 @@ async def stay_full(monkeypatch, seconds):
     write = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     with monkeypatch.context() as patch:
         patch.setattr(key_file, "write_file", write)
+        patch.setattr(secret, "rewrite_secret", lambda *_: False)
         await asyncio.sleep(seconds)
     return write.call_count
 
