@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from itertools import count
+from statistics import median_low
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -14,13 +15,15 @@ from .block_sets import in_one_and_in_several, numbers_in, set_of
 from .manifest import BLOCK_SIZE, Manifest
 from .wire import MAX_JOB_BATCHES, Job, Order, Phase, Report
 
-SLOTS: Final = 2
-"""Jobs that a machine runs, and serves, at once. The second keeps a link busy while the first is reported."""
+SLOTS: Final = 3
+"""Jobs that a machine runs, and serves, at once. Two often end together, and leave a link idle until the next order."""
 MAX_SILENCE: Final = 1.0
 """Seconds without a report, or without progress of its disk, after which the others stop counting on a machine."""
 _JOB_TIME: Final = 0.1
 """Seconds that a job should take. Its blocks can be passed on only after it."""
-_FIRST_PACE: Final = 0.3
+_FIRST_PACE: Final = 2.0
+"""Seconds that a MiB is assumed to take until a job has ended. With less, the first jobs on a slow link would all be
+overdue, and the sender would supply their blocks again."""
 _OVERDUE: Final = 3
 """A job that takes this many times longer than is typical no longer reserves its source or its blocks."""
 _ABANDONED: Final = 10
@@ -44,7 +47,7 @@ class Receiver:
         report: its latest one.
         orders: those that have yet to be sent. `on_order` is called for each new one.
         is_in_wave: whether it gets the wave, or is about to, and so needs no jobs.
-        pace: the seconds that a MiB has taken in its last job.
+        pace: the seconds that a MiB has taken in its last job; 0 before the first.
     """
 
     def __init__(self, uuid: UUID, now: float, on_order: Callable[[], None] = lambda: None) -> None:
@@ -58,7 +61,7 @@ class Receiver:
         self.orders: deque[Order] = deque()
         self.jobs: dict[int, _RunningJob] = {}
         self.cancelled: set[int] = set()
-        self.pace = _FIRST_PACE
+        self.pace = 0.0
         self.shunned: dict[UUID, float] = {}
         """Until when it avoids each source that has failed it."""
         self._on_order = on_order
@@ -155,7 +158,7 @@ class Scheduler:
         responsive = [one for one in self.receivers.values() if one.is_responsive(now)]
         if not responsive:
             return
-        typical = sorted(one.pace for one in responsive)[(len(responsive) - 1) // 2]
+        typical = median_low([one.pace for one in responsive if one.pace] or [_FIRST_PACE])
         for receiver in responsive:
             self._cancel_hopeless(receiver, typical, now)
         # A machine with a slow disk gets jobs too, but nobody depends on them.
@@ -180,14 +183,15 @@ class Scheduler:
             if job.source == self._sender or number in receiver.cancelled:
                 continue
             source = self.receivers.get(job.source)
-            expected = max(typical, receiver.pace) * job.weight
+            pace = max(typical, receiver.pace)
+            expected = pace * job.weight
             if source is not None and source.is_responsive(now):
                 limit = max(_MIN_ABANDONED_TIME, _ABANDONED * expected)
             else:
                 limit = _OVERDUE * expected
             if now - job.started_at > limit:
                 receiver.cancelled.add(number)
-                receiver.pace *= 2  # The receiver's own link may be the slow one.
+                receiver.pace = 2 * pace  # The receiver's own link may be the slow one.
                 receiver.order(Order(cancel=number))
 
     def _assign(self, receiver: Receiver, supply: _Supply, now: float) -> bool:
@@ -216,7 +220,7 @@ class Scheduler:
         batches: list[list[int]] = []
         blocks = 0
         size = 0
-        wanted_batches = max(1, min(MAX_JOB_BATCHES, int(_JOB_TIME / receiver.pace)))
+        wanted_batches = max(1, min(MAX_JOB_BATCHES, int(_JOB_TIME / (receiver.pace or _FIRST_PACE))))
         while len(batches) < wanted_batches and offered & ~blocks:
             batch, batch_size = self.manifest.batch(numbers_in(offered & ~blocks))
             batches.append(batch)

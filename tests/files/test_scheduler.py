@@ -13,16 +13,17 @@ from covey.files.wire import Phase, Report
 SENDER = UUID(int=0)
 BLOCKS = 120
 STEP = 0.02
-RATE = 10
-"""Blocks per second that a machine can send, and receive."""
 
 
 def manifest_of(blocks):
     return Manifest([Entry(b"", Kind.FILE, size=blocks * BLOCK_SIZE, content=b"h" * 32 * blocks)])
 
 
-def simulate(count, *, slow_port=1.0, stops_at=None, wifi=False):
-    """Return the time in copies until all but the last machine are complete, and the copies that each has sent."""
+def simulate(count, *, rate=10, slow_port=1.0, stops_at=None, wifi=False):
+    """Return the time in copies until all but the last machine are complete, and the copies that each has sent.
+
+    A machine can send, and receive, `rate` blocks per second.
+    """
     scheduler = Scheduler(SENDER, manifest_of(BLOCKS))
     receivers = [Receiver(UUID(int=number + 1), 0) for number in range(count)]
     scheduler.receivers = {one.uuid: one for one in receivers}
@@ -32,7 +33,7 @@ def simulate(count, *, slow_port=1.0, stops_at=None, wifi=False):
     for step in range(100_000):
         now = step * STEP
         if all(one.have == scheduler.manifest.all_blocks for one in receivers[:-1]):
-            return now * RATE / BLOCKS, {uuid: blocks / BLOCKS for uuid, blocks in sent.items()}
+            return now * rate / BLOCKS, {uuid: blocks / BLOCKS for uuid, blocks in sent.items()}
         stopped = odd.uuid if stops_at is not None and now > stops_at else None
         moving = [(one, job) for one, job in flows.values() if stopped not in (one.uuid, job.source)]
         uploads = Counter(job.source for _, job in moving)
@@ -44,7 +45,7 @@ def simulate(count, *, slow_port=1.0, stops_at=None, wifi=False):
             report = Report(Phase.RECEIVING)
             for _, job in filter(lambda flow: flow[0] is receiver, moving):
                 port = slow_port if receiver is odd else 1
-                share = STEP * RATE * min(1 / uploads[job.source], port / downloads[receiver])
+                share = STEP * rate * min(1 / uploads[job.source], port / downloads[receiver])
                 sent[job.source] += share
                 sent[job.number] += share
                 if sent[job.number] >= len(job.batches):
@@ -70,8 +71,14 @@ def simulate(count, *, slow_port=1.0, stops_at=None, wifi=False):
 )
 def test_receivers_pass_blocks_on_in_little_more_than_the_time_of_one_copy(count, trouble):
     copies, sent = simulate(count, **trouble)
-    assert copies < 1.35
+    assert copies < 1.3
     assert sent[SENDER] < 1.15
+
+
+@pytest.mark.integration
+def test_the_sender_supplies_each_block_once_although_its_link_is_slow():
+    _, sent = simulate(5, rate=1)
+    assert sent[SENDER] < 1.03
 
 
 def test_a_machine_on_wifi_passes_nothing_on():
