@@ -120,7 +120,7 @@ async def test_whispers_wait_before_their_retransmission_would_look_like_a_gap(w
 
 
 @pytest.mark.parametrize(
-    ("history", "first_call_within"), [(250_000, 45), (600_000, 10)], ids=["short session", "long session"]
+    ("history", "first_call_within"), [(100_000, 45), (600_000, 10)], ids=["short session", "long session"]
 )
 @simulated
 async def test_a_slow_relayed_path_recovers_from_repeating_acknowledged_messages(
@@ -137,3 +137,19 @@ async def test_a_slow_relayed_path_recovers_from_repeating_acknowledged_messages
         await asyncio.sleep(10)
         await caller.run(caller.node.call(provider.name, 7, timeout=5))
     assert not mesh.exits_among_members()
+
+
+@simulated
+async def test_a_short_session_resumes_after_a_sleep_although_it_was_repeated_before(world):
+    """The provider drops the sleeping caller, and accepts its new messages only behind the repeated HELLO."""
+    mesh, caller, provider = await pair(world, "nat", 12 * MIB)
+    await caller.run(caller.node.call(provider.name, bytes(100_000)))
+    await asyncio.sleep(2)
+    caller.host.reset_connections()
+    await asyncio.sleep(20)
+    caller.stop()
+    with world.drop(lambda packet, to: caller.host in (packet.sender, to)):
+        await asyncio.sleep(25)
+    assert [report.observer for report in mesh.exits_among_members()] == [provider.name]
+    caller.resume()
+    assert await caller.run(caller.node.call(provider.name, 7, timeout=15)) == 7
