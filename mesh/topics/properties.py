@@ -97,6 +97,11 @@ def join(encoding: int, data: bytes, properties: bytes, *, keep: bool = False) -
     return encoding | _HAS_PROPERTIES, b"".join((_LENGTH.pack(len(properties)), properties, data))
 
 
+def data_offset(content: bytes) -> int:
+    """Return where the data begins in the content of a message that has properties."""
+    return _LENGTH.size + int.from_bytes(content[: _LENGTH.size])
+
+
 def split(encoding: int, content: bytes) -> Parts:
     """Return the parts of a message's content.
 
@@ -105,7 +110,7 @@ def split(encoding: int, content: bytes) -> Parts:
     """
     properties = b""
     if encoding & _HAS_PROPERTIES:
-        end = _LENGTH.size + int.from_bytes(content[: _LENGTH.size])
+        end = data_offset(content)
         properties = content[_LENGTH.size : end]
         content = content[end:]
         read_properties(properties)
