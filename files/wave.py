@@ -10,7 +10,12 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from covey.errors import PermissionDenied
-from covey.mesh.internal import make_multicast_only, multicast_receivers, multicast_threshold
+from covey.mesh.internal import (
+    create_exact_only,
+    make_multicast_only,
+    multicast_receivers,
+    multicast_threshold,
+)
 from covey.util.logs import get_logger
 from covey.util.timers import wait_event
 
@@ -128,7 +133,8 @@ class Wave:
         for receiver in candidates:
             receiver.order(Order(listen=True))
         wanted = {one.uuid for one in candidates}
-        await self._node.publish(self._topic, b"")  # A topic has subscribers only once it exists.
+        # A broker or a recorder that subscribes to all topics would otherwise cost another copy.
+        create_exact_only(self._node, self._topic)
         make_multicast_only(self._node, self._topic)
         for _poll in _polls(_SUBSCRIBING_TIME):
             subscribers, _ = multicast_receivers(self._node, self._topic)

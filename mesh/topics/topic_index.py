@@ -30,6 +30,7 @@ class Named(Protocol):
 
     name: str
     encoded: bytes
+    is_exact_only: bool
 
 
 T = TypeVar("T", bound=Named)
@@ -107,7 +108,7 @@ class TopicIndex(Generic[T]):
     def with_prefix(self, prefix: bytes) -> list[T]:
         """Return the topics with a prefix, sorted by name."""
         order = self._sort()
-        return self._without_evicted(order[_range(order, prefix)])
+        return self._visible(order[_range(order, prefix)])
 
     def matching(self, pattern: TopicPattern) -> list[T]:
         """Return the topics that match a pattern, sorted by name."""
@@ -117,12 +118,14 @@ class TopicIndex(Generic[T]):
             exact = self._topics.get(pattern.text)
             return [] if exact is None else [exact]
         found = {topic for topic in self._candidates(pattern) if pattern.matches(topic.encoded)}
-        return sorted(self._without_evicted(found), key=_by_name)
+        return sorted(self._visible(found), key=_by_name)
 
-    def _without_evicted(self, topics: Iterable[T]) -> list[T]:
-        """Leave out evicted topics, which stay in the index until it is rebuilt."""
+    def _visible(self, topics: Iterable[T]) -> list[T]:
+        """Leave out topics that need an exact pattern, and evicted ones, which stay until the index is rebuilt."""
         # A new topic may have taken the name of an evicted one.
-        return [topic for topic in topics if self._topics.get(topic.name) is topic]
+        return [
+            topic for topic in topics if self._topics.get(topic.name) is topic and not topic.is_exact_only
+        ]
 
     def _candidates(self, pattern: TopicPattern) -> Iterable[T]:
         """Return the topics that share the pattern's prefix or its rarest levels, whichever are fewer."""

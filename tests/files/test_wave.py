@@ -39,6 +39,7 @@ async def test_each_block_is_published_once_and_a_machine_in_trouble_is_left_to_
             scheduler.handle_report(receiver, report, time.monotonic())
         running.handle_report()
 
+    monkeypatch.setattr(wave, "create_exact_only", lambda *_: None)
     monkeypatch.setattr(wave, "make_multicast_only", lambda *_: None)
     monkeypatch.setattr(wave, "multicast_threshold", lambda _: 4)
     monkeypatch.setattr(wave, "multicast_receivers", lambda *_: (set(scheduler.receivers), reached))

@@ -227,7 +227,10 @@ class Prospects:
         """Solicit the subscribers whose patterns match a topic."""
         if not self._prospects:
             return
-        for uuid in dict.fromkeys(uuid for uuid, _ in self._index.find(topic.encoded)):
+        found = self._index.find(topic.encoded)
+        if topic.is_exact_only:
+            found = ((uuid, index) for uuid, index in found if self._prospects[uuid].patterns[index].is_exact)
+        for uuid in dict.fromkeys(uuid for uuid, _ in found):
             if self._prospects[uuid].may_receive(topic.encoded):
                 self._solicit(uuid)
 

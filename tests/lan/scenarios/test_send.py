@@ -33,11 +33,14 @@ async def test_the_sender_sends_far_less_than_a_copy_for_each_machine(lan, tmp_p
         if not has_multicast:
             host.drop(100, match="udp dport 5668")
         await receive(host, tmp_path)
+    bystander = await others[0].start([*COVEY, "sub", "**"])
     done = await head.run([*COVEY, "send", source, "--count", "5", "--json", "-v"])
     assert [json.loads(line)["outcome"] for line in done.output.splitlines()] == ["updated"] * 5
     assert all(read_tree(tmp_path / host.name / "data") == TREE for host in others)
     assert has_multicast or "multicast reaches 5" not in done.errors
     assert json.loads(head.shell("tc -s -j qdisc show dev eth0"))[0]["bytes"] < 3 * 8 * MIB
+    await head.run([*COVEY, "pub", "marker", "1"])
+    assert "marker" in await bystander.readline()
 
 
 async def test_a_stopped_machine_fails_and_a_killed_one_continues(lan, tmp_path, source):

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from covey.mesh.internal import make_multicast_only
+from covey.mesh.internal import create_exact_only, make_multicast_only
 from covey.mesh.topics.log.frames import ReceiverReport, Status
 from covey.mesh.topics.multicast.feed import Seat
 from covey.mesh.topics.subscription import inbox_of
@@ -496,6 +496,44 @@ async def test_an_exact_subscription_that_leaves_the_feed_of_a_multicast_only_to
     former, *members = map(len, studio.received)
     assert members == [studio.published] * 3
     assert former < published_before if exact else former == studio.published
+
+
+@pytest.mark.parametrize("pattern", ["", "blocks", "blocks/*", "blocks/1"])
+@pytest.mark.parametrize("is_connected", [False, True])
+@pytest.mark.parametrize("is_late", [False, True])
+@simulated
+async def test_only_exact_subscriptions_get_an_exact_only_topic(world, pattern, is_connected, is_late):
+    link = world.link()
+    sender, reader = [await world.host(name, link).start_node() for name in ("sender", "reader")]
+    if is_connected:
+        await sender.run(sender.node.publish("blocks/1/other", b""))
+
+    async def publish():
+        create_exact_only(sender.node, "blocks/1")
+        await sender.node.publish("blocks/1", b"block")
+
+    if is_late:
+        await sender.run(publish())
+    broad = await reader.enter(reader.call(reader.node.subscribe, pattern, lookback=False))
+    await asyncio.sleep(3)
+    await sender.run(publish())
+    exact = await reader.enter(reader.call(reader.node.subscribe, "blocks/1", exact=True, lookback=False))
+    await asyncio.sleep(3)
+    await sender.run(publish())
+    await sender.run(sender.node.publish("blocks/1/end" if pattern == "blocks/1" else "blocks/end", b"end"))
+
+    async def read():
+        assert (await anext(exact)).data == b"block"
+        async for message in broad:
+            assert message.topic != "blocks/1"
+            if message.data == b"end":
+                break
+        async with reader.node.traffic("blocks/1", exact=True, values="large") as watch:
+            await asyncio.sleep(3)
+            return [(row.last, row.head) for row in watch.topics()]
+
+    assert await asyncio.wait_for(reader.run(read()), 10) == [(None, b"")]
+    assert broad.missed == 0
 
 
 @simulated
