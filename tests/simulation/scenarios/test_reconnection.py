@@ -153,3 +153,34 @@ async def test_a_short_session_resumes_after_a_sleep_although_it_was_repeated_be
     assert [report.observer for report in mesh.exits_among_members()] == [provider.name]
     caller.resume()
     assert await caller.run(caller.node.call(provider.name, 7, timeout=15)) == 7
+
+
+@simulated
+async def test_a_short_session_resumes_after_each_sleep_although_whispers_wait_for_the_connection(world):
+    """The reply to the first PING on a new connection does not acknowledge the whispers behind that PING."""
+    mesh, sender, receiver = await pair(world, "nat", 12 * MIB)
+    await sender.run(sender.node.call(receiver.name, bytes(100_000)))
+    numbers = []
+
+    async def send():
+        for number in range(10):
+            await sender.node.whisper(receiver.name, bytes([number]))
+            await asyncio.sleep(0.3)
+
+    async def receive():
+        async for event in receiver.node.events():
+            if not isinstance(event, Whisper):
+                continue
+            numbers.append(event.frames[0][0])
+
+    receiver.run(receive())
+    for _ in range(3):
+        await asyncio.sleep(10)
+        sender.stop()
+        with world.drop(lambda packet, to: sender.host in (packet.sender, to)):
+            await asyncio.sleep(25)
+        sender.resume()
+        await sender.run(send())
+    await asyncio.sleep(10)
+    assert [report.observer for report in mesh.exits_among_members()].count(receiver.name) == 3
+    assert numbers == list(range(10)) * 3
