@@ -203,13 +203,8 @@ async def typed_deletions(covey: Any, folder: Path) -> None:
                     heard[-len(wanted) :],
                 ):
                     assert [(message.value, message.deleted) for message in messages] == wanted
-                assert (
-                    one_by_one.rejected
-                    == in_batches.rejected
-                    == latest.rejected
-                    == with_callback.rejected
-                    == 0
-                )
+                rejected = {one.rejected for one in (one_by_one, in_batches, latest, with_callback)}
+                assert rejected == {0 if deletions else 1}
             assert await b.get(topic, type=kind) == []
 
 
