@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from covey.endpoint import without_port
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
 from covey.util import timers
 from covey.util.logs import get_logger
@@ -128,10 +129,3 @@ def _checked(reply: object, address: str) -> AuthenticationReply:
 def _report_failure(address: str) -> AuthenticationReply:
     _log.exception("the authenticator failed; %s is refused", address)
     return AuthenticationReply(500, "the authenticator failed")
-
-
-def without_port(address: str) -> str:
-    """Return the host of a tcp address; return other addresses (localhost:UID:GID:PID) unchanged."""
-    if address.startswith("["):
-        return address[1:].partition("]")[0]
-    return address.partition(":")[0] if address.count(":") == 1 else address

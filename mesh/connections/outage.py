@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey.endpoint import without_port
 from covey.system.interface_lookup import is_local_address
-from covey.transports.authentication import without_port
 
 from ..events import AnyEvent, Entered, Evasive, Exited, Recovered, Shout, Whisper
 from .quarantine import Quarantine, delay_verdicts

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
+from covey.endpoint import without_port
 from covey.system.interface_lookup import is_local_address
-from covey.transports.authentication import without_port
 
 from ..config import as_tags, checked_group
 from ..headers import HEADER_HOST

@@ -191,3 +191,10 @@ def parse_tcp(endpoint: str, *, for_bind: bool) -> TcpAddress:
         return parsed
     source = _parse_host_port(source_text, endpoint, wildcard=True)
     return TcpAddress(parsed.host, parsed.port, source)
+
+
+def without_port(address: str) -> str:
+    """Return the host of a tcp address; return other addresses (localhost:UID:GID:PID) unchanged."""
+    if address.startswith("["):
+        return address[1:].partition("]")[0]
+    return address.partition(":")[0] if address.count(":") == 1 else address

@@ -6,9 +6,9 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
+from covey.endpoint import without_port
 from covey.messaging.pipe import Pipe
 from covey.system.interface_record import Flag, Interface
-from covey.transports.authentication import without_port
 from covey.transports.multicast.endpoint import MulticastEndpoint, group_endpoint
 from covey.transports.multicast.group import GroupSender
 from covey.transports.multicast.stripes import StripedReceiver

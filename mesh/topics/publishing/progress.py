@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from covey.endpoint import without_port
 from covey.messaging.pipe import Pipe
-from covey.transports.authentication import without_port
 from covey.transports.stream import StreamLink
 
 
