@@ -24,7 +24,7 @@ async def test_two_machines_join_and_exchange_encrypted_messages(lan, tmp_path):
     async def command(name, line):
         return await start(name, "-m", *shlex.split(line))
 
-    invite, join, sub, pub = re.findall(r"^(\w+)\$ (covey .*)$", README, re.M)
+    invite, join, sub, pub = re.findall(r"^(kitchen|cellar)\$ (covey .*)$", README, re.M)
     display, thermometer = re.findall(r"```python\n(.*?)```", README, re.S)
 
     inviting = await command(*invite)
