@@ -29,6 +29,7 @@ def _c_function(name: str) -> Callable[..., int] | None:
 
 def exchange(first: bytes, second: bytes) -> bool:
     """Exchange two files or folders atomically. Return False if the system or the file system cannot do that."""
+    status: int
     if sys.platform == "linux" and (rename := _c_function("renameat2")):
         status = rename(_AT_FDCWD, first, _AT_FDCWD, second, _EXCHANGE)
     elif sys.platform == "darwin" and (rename := _c_function("renamex_np")):
