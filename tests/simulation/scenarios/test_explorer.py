@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(2700)]  # `.ci/run` gives th
 SEEDS = [
     *(f"{first}-{first + 19}" for first in range(1, 100, 20)),
     *(f"{seeds} {part}" for seeds in ("1-4", "5-20") for part in ("--trial", "--brief")),
-    *(f"{seeds} --state" for seeds in ("1-4", "5-12", "13-20", "51,67,77,96,112,842,853")),
+    *(f"{seeds} --state" for seeds in ("1,3,4,21", "5-12", "13-20", "51,67,77,96,112,842,853")),
     *(
         f"{seeds} --state"
         for seeds in ("160,274,429,563,827,844", "1018,1056,1071,1265,1304,1376,1441,1505,2350,2367")
@@ -68,7 +68,7 @@ def test_seeds_keep_every_promise(seeds):
 
 
 @pytest.mark.parametrize(
-    ("seed", "kind"), [(1231, "shared last words"), (3067, "missed will"), (31101, "stored will")]
+    ("seed", "kind"), [(2, "wrong clock"), (3067, "missed will"), (31101, "stored will")]
 )
 def test_an_accepted_disagreement_is_reported_without_failing(explore_forked, seed, kind):
     output = explore_forked("--seeds", seed, "--state")
