@@ -13,12 +13,16 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
+from uuid import uuid4
 
 import pytest
 
 import covey
 from covey.errors import ServiceError
+from covey.files import wire
+from covey.files.calls import open_stream
 from covey.tools.main import VERBS
+from tests.files.trees import write_tree
 from tests.lan.forking import python_process
 from tests.lan.host import environment
 from tests.tools.cli import covey_command
@@ -77,6 +81,11 @@ RUNS: dict[str, list[Run]] = {
         Run("find web --wait 30 --format json"),
         Run("find web --wait 30 --format ansible"),
     ],
+    "send": [
+        *shows("send {folder}/source/data --dry-run --wait 30"),
+        *shows("send {folder}/source/data --inbox fails --wait 30"),
+    ],
+    "receive": shows("receive {folder}/received --inbox victim", "failed"),
     "keys": [Run("keys show {folder}/key"), Run("keys show {folder}/key --json"), Run("keys list {folder}")],
     "browse": shows("browse _evil._tcp --wait 3"),
     "doctor": [Run("doctor --wait 1"), Run("doctor --wait 1 --json")],
@@ -100,27 +109,46 @@ RUNS: dict[str, list[Run]] = {
 """How each command is run against a hostile peer."""
 SILENT = {"pub", "record", "keep", "doctor", "mqtt", "offer"}
 """Commands that print nothing from peers."""
+WILD_TEXTS = {"send": 2, "receive": 5}
+"""How often a command must at least show `WILD`, as the name of a machine, the name of a file or a reason."""
 PLACE = {"keys": (), "browse": ("--interface", "lo"), "play": ("--interface", "lo")}
 """Options of commands that do not join the mesh."""
 
 
-async def annoy(node: covey.Node) -> None:
-    """Whisper to every new peer, and call its service."""
+def fail(_call: Any) -> bytes:
+    raise ServiceError(WILD)
+
+
+async def send_twice(node: covey.Node, peer: covey.Peer, source: Path) -> None:
+    """Send a folder, and then begin a transfer that fails for a reason of the sender's choice."""
+    await covey.send_files(node, source, name=WILD, inbox="victim", wait=TIMEOUT)
+    offer = wire.Offer(uuid4().hex, WILD.encode(), manifest_size=100)
+    channels = wire.Channels.of("victim", offer.transfer)
+    async with (
+        node.serve(channels.manifest, fail),
+        open_stream(node, wire.inbox_service("victim"), peer, wire.encode(offer)) as reports,
+    ):
+        async for _ in reports:
+            pass
+
+
+async def annoy(node: covey.Node, source: Path) -> None:
+    """Whisper to every new peer, call its service, and send to its inbox."""
     async for event in node.events():
         with suppress(covey.CoveyError, LookupError):
             if isinstance(event, covey.Entered):
                 await node.whisper(event.peer, WILD.encode())
             elif isinstance(event, covey.Offered) and event.service == "echo":
                 await node.call("echo", WILD.encode(), peer=event.peer.uuid)
+            elif isinstance(event, covey.Offered) and event.service == wire.inbox_service("victim"):
+                await send_twice(node, event.peer, source)
 
 
 @pytest.fixture
 async def hostile(tmp_path: Path) -> AsyncIterator[None]:
     """Run a peer that puts control sequences in all of its strings."""
-
-    def fail(_call: Any) -> bytes:
-        raise ServiceError(WILD)
-
+    source = write_tree(tmp_path / "source/data", {WILD: b"new"})
+    write_tree(tmp_path / "inbox/data", {WILD: b"own"})
     covey.CurveKeys.generate().save(tmp_path / "key")
     # These end the line there.
     name = "".join(control + MARK for control in CONTROLS if control not in ("\r", "\n"))
@@ -138,6 +166,8 @@ async def hostile(tmp_path: Path) -> AsyncIterator[None]:
         await stack.enter_async_context(node.keeper("t", tmp_path / "hostile.db", exact=True))
         await stack.enter_async_context(node.serve("answers", lambda _: WILD.encode()))
         await stack.enter_async_context(node.serve("fails", fail))
+        await stack.enter_async_context(covey.receive_files(node, tmp_path / "inbox"))
+        await stack.enter_async_context(node.serve(wire.inbox_service("fails"), fail))
         # Only a node with a real offer states the addresses at which the forged ports are listed.
         await stack.enter_async_context(node.offer("other", 82, check="none"))
         for service in (WILD, f"port://web 80 up mark={MARK}", f"port://web 81 up {quote(WILD)}"):
@@ -145,7 +175,7 @@ async def hostile(tmp_path: Path) -> AsyncIterator[None]:
         await stack.enter_async_context(
             covey.advertise("\x9b2JEVIL\u202eEVIL", "_evil._tcp", 1, properties={"a": WILD}, interfaces="lo")
         )
-        annoying = asyncio.create_task(annoy(node))
+        annoying = asyncio.create_task(annoy(node, source))
         yield
         annoying.cancel()
 
@@ -210,6 +240,7 @@ async def test_text_from_peers_is_always_escaped(verb: str, tmp_path: Path) -> N
         result, notices = await result_of(run, tmp_path)
         printed = result + notices
         assert verb in SILENT or MARK in printed or "play" in run.words, run
+        assert printed.count(f"2J{MARK}") >= WILD_TEXTS.get(verb, 0), (run, printed)
         assert [control for control in CONTROLS if control + MARK in printed] == [], run
         if not run.on_terminal:
             assert all(letter.isprintable() or letter in "\n\t" for letter in printed), run
