@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.simulation.world.files import simulated_file_threads
 from tests.simulation.world.system import simulated_system
 
 from .fleet import Fleet
@@ -41,7 +42,7 @@ def _measure(size: int, options: argparse.Namespace, folder: str) -> dict[str, s
     world = MeteredWorld()
     figures = {}
     gc.disable()  # A collection in a callback would make one node pay for the objects of all.
-    with simulated_system(world), TemporaryDirectory(dir=folder) as keys:
+    with simulated_system(world), simulated_file_threads(world.loop), TemporaryDirectory(dir=folder) as keys:
         fleet = Fleet(world, size, options, Path(keys))
         for step in ("start", *options.steps):
             for name, figure in getattr(fleet, step)():
