@@ -107,7 +107,7 @@ async def test_the_count_includes_the_messages_that_were_in_transit(world):
     collector = await site.collector("archive")
     world.delay(0.05, lambda *_: True)
     await site.upload()
-    collector.process.call(collector.process.node.subscribe, "other").on_message(print)
+    collector.process.call(lambda: collector.process.node.subscribe("other").on_message(print))
     await asyncio.sleep(0.5)
     await collector.end("unsubscribes")
     assert await site.dropped() == LINES - collector.lines
