@@ -34,7 +34,10 @@ async def test_a_retained_message_is_served_until_its_expiry(world, tmp_path, br
         reader = await house.node("reader")
         current = await reader.run(reader.node.current(TOPIC))
         await reader.exit()
-        return [await house.get(), data(await house.follow()), [] if current is None else [current.data]]
+        found = await house.get()
+        # A subscription may get both the keeper's copy and the one that the restarted broker has restored.
+        followed = [*dict.fromkeys(data(await house.follow()))]
+        return [found, followed, [] if current is None else [current.data]]
 
     await house.clients.run(publish())
     await asyncio.sleep(60)
