@@ -26,6 +26,8 @@ _FIRST_PACE: Final = 2.0
 overdue, and the sender would supply their blocks again."""
 _OVERDUE: Final = 3
 """A job that takes this many times longer than is typical no longer reserves its source or its blocks."""
+_SENDER_SAMPLES: Final = 16
+"""The sender's last jobs that show its typical pace. They vary widely, because TCP shares a full link unevenly."""
 _ABANDONED: Final = 10
 _MIN_ABANDONED_TIME: Final = 3.0
 """A job that takes that many times longer than expected, and at least this many seconds, gets another source."""
@@ -83,7 +85,7 @@ class _Supply:
         load: the jobs that each source serves, apart from overdue ones.
     """
 
-    def __init__(self, responsive: list[Receiver], typical_pace: float, now: float) -> None:
+    def __init__(self, responsive: list[Receiver], is_overdue: Callable[[_RunningJob], bool]) -> None:
         self.load = Counter[UUID]()
         # On Wi-Fi, a block that is passed on would cross the air twice.
         self._sources = [one for one in responsive if not one.is_on_wifi]
@@ -93,7 +95,7 @@ class _Supply:
         self._spread, self._common = in_one_and_in_several(self._blocks.values())
         for receiver in responsive:
             for job in receiver.jobs.values():
-                if now - job.started_at < _OVERDUE * typical_pace * job.weight:
+                if not is_overdue(job):
                     self.add(receiver, job)
 
     def add(self, receiver: Receiver, job: _RunningJob) -> None:
@@ -129,6 +131,7 @@ class Scheduler:
         self.is_sender_free = True
         self._sender = sender
         self._numbers = count()
+        self._sender_paces = deque[float](maxlen=_SENDER_SAMPLES)
 
     def handle_report(self, receiver: Receiver, report: Report, now: float) -> None:
         """Note a receiver's progress. Raises TransferError if the report is invalid."""
@@ -146,8 +149,10 @@ class Scheduler:
                 continue
             if job.blocks & ~receiver.have:
                 receiver.shunned[job.source] = now + _SHUN_TIME
-            else:
-                receiver.pace = max(now - job.started_at, 1e-3) / job.weight
+                continue
+            receiver.pace = max(now - job.started_at, 1e-3) / job.weight
+            if job.source == self._sender:
+                self._sender_paces.append(receiver.pace)
 
     def lacks_blocks(self, receiver: Receiver) -> bool:
         """Whether a receiver is ready for blocks, and needs some."""
@@ -168,7 +173,14 @@ class Scheduler:
         ]
         if not idle:
             return
-        supply = _Supply(responsive, typical, now)
+        # The sender's jobs share a link that is always full, so they take longer than those of an idle receiver.
+        typical_from_sender = median_low(self._sender_paces or [typical])
+
+        def is_overdue(job: _RunningJob) -> bool:
+            pace = typical_from_sender if job.source == self._sender else typical
+            return now - job.started_at >= _OVERDUE * pace * job.weight
+
+        supply = _Supply(responsive, is_overdue)
 
         def rank(receiver: Receiver) -> tuple[int, bool, int]:
             # Slow machines come last, because they would take long to pass new blocks on.

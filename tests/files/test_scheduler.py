@@ -19,10 +19,10 @@ def manifest_of(blocks):
     return Manifest([Entry(b"", Kind.FILE, size=blocks * BLOCK_SIZE, content=b"h" * 32 * blocks)])
 
 
-def simulate(count, *, rate=10, slow_port=1.0, stops_at=None, wifi=False):
+def simulate(count, *, rate=10, relay_speed=1.0, slow_port=1.0, stops_at=None, wifi=False):
     """Return the time in copies until all but the last machine are complete, and the copies that each has sent.
 
-    A machine can send, and receive, `rate` blocks per second.
+    A machine can send, and receive, `rate` blocks per second. Receivers pass blocks on `relay_speed` times as fast.
     """
     scheduler = Scheduler(SENDER, manifest_of(BLOCKS))
     receivers = [Receiver(UUID(int=number + 1), 0) for number in range(count)]
@@ -46,6 +46,8 @@ def simulate(count, *, rate=10, slow_port=1.0, stops_at=None, wifi=False):
             for _, job in filter(lambda flow: flow[0] is receiver, moving):
                 port = slow_port if receiver is odd else 1
                 share = STEP * rate * min(1 / uploads[job.source], port / downloads[receiver])
+                if job.source != SENDER:
+                    share *= relay_speed
                 sent[job.source] += share
                 sent[job.number] += share
                 if sent[job.number] >= len(job.batches):
@@ -79,6 +81,14 @@ def test_receivers_pass_blocks_on_in_little_more_than_the_time_of_one_copy(count
 def test_the_sender_supplies_each_block_once_although_its_link_is_slow():
     _, sent = simulate(5, rate=1)
     assert sent[SENDER] < 1.03
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("count", "relay_speed"), [(2, 3), (5, 10)])
+def test_the_sender_supplies_each_block_once_although_the_receivers_have_faster_links(count, relay_speed):
+    copies, sent = simulate(count, relay_speed=relay_speed)
+    assert copies < 1.3
+    assert sent[SENDER] < 1.15
 
 
 def test_a_machine_on_wifi_passes_nothing_on():
