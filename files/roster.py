@@ -51,6 +51,7 @@ class Machine:
         found_at, heard_at: when it was found, and when it has last reported, in `Roster.seconds`.
         idle: the seconds for which it has been silent, or its disk has made no progress.
         trouble: the error that it gets if that lasts too long.
+        received_earlier: the bytes that it has got in calls that were interrupted.
     """
 
     def __init__(self, name: str, address: str, aliases: Collection[str] = ()) -> None:
@@ -64,6 +65,7 @@ class Machine:
         self.heard_at = 0.0
         self.idle = 0.0
         self.trouble = "it does not answer"
+        self.received_earlier = 0
         self.result: SendResult | None = None
 
     def finish(self, verdict: Verdict, seconds: float) -> None:
@@ -72,7 +74,7 @@ class Machine:
             self.name,
             verdict.outcome,
             verdict.error,
-            verdict.received,
+            self.received_earlier + verdict.received,
             round(seconds, 1),
             verdict.kept,
             verdict.deleted,

@@ -328,6 +328,7 @@ class Sending:
                 machine.finish(Verdict("failed", str(error)), self._roster.seconds)
             finally:
                 del self._scheduler.receivers[peer.uuid]
+                machine.received_earlier += receiver.report.received
             await asyncio.sleep(_RETRY_DELAY)
 
     async def _follow_reports(self, peer: Peer, machine: Machine, receiver: Receiver) -> None:

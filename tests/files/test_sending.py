@@ -11,6 +11,7 @@ import covey
 import covey.blocking
 from covey.files import wire
 from covey.files.calls import open_stream
+from covey.files.download import Download, SenderLost
 from covey.files.roster import Roster
 from covey.files.staging import Staging
 from covey.mesh.headers import HEADER_HOST
@@ -153,6 +154,22 @@ async def test_a_restarted_receiver_continues_and_counts_as_one(start, source, t
     await start("a", "a")
     assert outcomes(await sending) == [("a", "updated")]
     assert read_tree(tmp_path / "a/data") == TREE
+
+
+async def test_a_result_counts_the_bytes_of_an_interrupted_call(start, source, monkeypatch):
+    receive = Download._receive
+
+    async def lose_sender(download, store):
+        await receive(download, store)
+        await until(lambda: not download._is_report_due.is_set() and not download._news)
+        raise SenderLost("the cable was pulled")
+
+    await start("a", "a")
+    head = await start("head")
+    (whole,) = await covey.send_files(head, source, name="first")
+    monkeypatch.setattr(Download, "_receive", lose_sender)
+    (interrupted,) = await covey.send_files(head, source, name="second")
+    assert (interrupted.outcome, interrupted.received) == ("updated", whole.received)
 
 
 async def test_a_disk_that_hangs_fails_after_the_wait_also_for_the_next_sender(
