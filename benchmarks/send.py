@@ -70,8 +70,9 @@ _FOLDER_CASES = ("small-files", "changed", "unchanged")
 _FAULT_CASES = ("slow", "stopped", "killed", "late")
 _NAME = "data"
 _FIRST_DATA = 200_000
-_SETTLE_TIME = 1.0
-"""Seconds for the receivers to find each other, or to join their group, before the sender starts."""
+_SETTLE_TIME = 8.0
+"""Seconds for the receivers to finish their start. A node of covey imports its last modules after about four."""
+_ENDING_TIME = 1.0
 _UFTP_OPTIONS = ("-I", "eth0", "-B", str(4 << 20), "-x", "0")
 _UFTP_RATES = (0.95, 0.6)
 _HEADINGS = (
@@ -325,7 +326,7 @@ class _Run:
             timeout=120 + 4 * setup.receivers * setup.copy_time + setup.files / 100,
             interval=0.02,
         )
-        blocking_until(lambda: all(copy.exists() for copy in copies), timeout=_SETTLE_TIME)
+        blocking_until(lambda: all(copy.exists() for copy in copies), timeout=_ENDING_TIME)
         ended = time.monotonic()
         result = Result(
             ended - began,
@@ -349,7 +350,7 @@ class _Run:
     def _final_cpu_time(self, pid: int) -> float:
         """Return the sender's CPU time after giving it a moment to end, because only then do its children count."""
         with suppress(TimeoutError):
-            blocking_until(lambda: _has_ended(pid), timeout=_SETTLE_TIME)
+            blocking_until(lambda: _has_ended(pid), timeout=_ENDING_TIME)
         return _cpu_time(pid)
 
 
