@@ -186,9 +186,8 @@ class Download:
                 if order.listen is not None:
                     self._set_listening(is_wanted=order.listen)
                 if order == Order():
-                    self._writer.run(
-                        store.state.touch
-                    ).cancel()  # Waiting for the disk would delay the orders.
+                    # The result is not awaited, because waiting for the disk would delay the orders.
+                    self._writer.run(store.state.touch).cancel()
         raise SenderLost("its orders have ended")
 
     async def _watch_sender(self) -> None:

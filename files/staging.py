@@ -297,10 +297,8 @@ def _set_mode(path: bytes, mode: int) -> None:
     try:
         os.chmod(path, mode)
     except OSError as error:
-        if error.errno not in (
-            errno.EPERM,
-            errno.ENOTSUP,
-        ):  # FAT and some network file systems have no modes.
+        # FAT and some network file systems have no modes.
+        if error.errno not in (errno.EPERM, errno.ENOTSUP):
             raise
 
 

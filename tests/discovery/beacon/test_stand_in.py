@@ -76,9 +76,9 @@ def test_one_thread_answers_for_all_nodes_and_ends_with_the_last(asker):
     blocking_until(lambda: not threads())
 
 
-def test_strangers_replays_and_rubbish_get_no_answer(asker):
+def test_non_members_replays_and_rubbish_get_no_answer(asker):
     with blocked_node() as (_, port, _):
-        call(asker, port, b"stranger", AnnouncementSealer(covey.Secret.generate(), "covey"))
+        call(asker, port, b"outsider", AnnouncementSealer(covey.Secret.generate(), "covey"))
         for rubbish in (b"", b"CVB\x01", b"CVB\x01" + bytes(1400)):
             asker.sendto(rubbish, ("127.0.0.1", port))
         for token in (b"repeated", b"repeated", b"the last"):
