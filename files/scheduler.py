@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from itertools import count
+from math import inf
 from statistics import median_low
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -173,8 +174,7 @@ class Scheduler:
         ]
         if not idle:
             return
-        # The sender's jobs share a link that is always full, so they take longer than those of an idle receiver.
-        typical_from_sender = median_low(self._sender_paces or [typical])
+        typical_from_sender = self._sender_pace(responsive, typical)
 
         def is_overdue(job: _RunningJob) -> bool:
             pace = typical_from_sender if job.source == self._sender else typical
@@ -189,6 +189,14 @@ class Scheduler:
         for _ in range(SLOTS):
             idle = sorted((one for one in idle if len(one.jobs) < SLOTS), key=rank)
             idle = [one for one in idle if self._assign(one, supply, now)]
+
+    def _sender_pace(self, responsive: list[Receiver], typical: float) -> float:
+        """Return the typical pace of the sender's jobs, which are slower than others because they share a full link."""
+        if self._sender_paces:
+            return median_low(self._sender_paces)
+        # If several machines wait for the first blocks, the slow link is the sender's, and more jobs would only fill it.
+        waiting = sum(any(job.source == self._sender for job in one.jobs.values()) for one in responsive)
+        return inf if waiting > 1 else typical
 
     def _cancel_hopeless(self, receiver: Receiver, typical: float, now: float) -> None:
         for number, job in receiver.jobs.items():

@@ -7,7 +7,7 @@ import pytest
 
 from covey.errors import TransferError
 from covey.files.manifest import BLOCK_SIZE, Entry, Kind, Manifest
-from covey.files.scheduler import Receiver, Scheduler
+from covey.files.scheduler import SLOTS, Receiver, Scheduler
 from covey.files.wire import Phase, Report
 
 SENDER = UUID(int=0)
@@ -89,6 +89,27 @@ def test_the_sender_supplies_each_block_once_although_the_receivers_have_faster_
     copies, sent = simulate(count, relay_speed=relay_speed)
     assert copies < 1.3
     assert sent[SENDER] < 1.15
+
+
+def test_the_first_jobs_are_not_repeated_although_they_take_long():
+    scheduler = Scheduler(SENDER, manifest_of(BLOCKS))
+    receivers = [Receiver(UUID(int=number + 1), 0) for number in range(5)]
+    scheduler.receivers = {one.uuid: one for one in receivers}
+    for now in range(60):
+        for receiver in receivers:
+            scheduler.handle_report(receiver, Report(Phase.RECEIVING), now)
+        scheduler.plan(now)
+    assert sum(len(one.jobs) for one in receivers) == SLOTS
+
+
+def test_a_slow_machine_that_has_all_the_first_jobs_does_not_hold_up_another():
+    scheduler = Scheduler(SENDER, manifest_of(BLOCKS))
+    for now in (0, 10):
+        latest = scheduler.receivers[UUID(int=now + 1)] = Receiver(UUID(int=now + 1), now)
+        for receiver in scheduler.receivers.values():
+            scheduler.handle_report(receiver, Report(Phase.RECEIVING), now)
+        scheduler.plan(now)
+        assert len(latest.jobs) == SLOTS
 
 
 def test_a_machine_on_wifi_passes_nothing_on():
