@@ -214,6 +214,7 @@ class Staging:
         target = os.fsdecode(entry.content).replace("/", os.sep)
         try:
             os.symlink(target, os.fsdecode(self._place(entry.path)))
+            os.lstat(self._place(entry.path))  # Wine reports success without creating a link.
         except FileExistsError:
             raise collision(below(self._state.name, entry.path)) from None
         except OSError as error:

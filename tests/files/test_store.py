@@ -341,6 +341,20 @@ def test_modes_are_copied_without_special_bits_and_no_folder_is_widened(inbox, n
     assert modes == [0o755, 0o755, 0o700, 0o510, 0o770]
 
 
+def test_a_source_in_the_inbox_of_its_own_machine_is_left_alone(tmp_path):
+    source = write_tree(tmp_path / "in/data", NEW)
+    (source / "added").chmod(0o664)
+    assert deliver(source, tmp_path / "in").outcome == "unchanged"
+    assert mode_of(source / "added") == 0o664
+
+
+def test_a_link_that_the_system_only_pretends_to_create_fails_the_machine(inbox, new, monkeypatch):
+    monkeypatch.setattr(os, "symlink", lambda *_: None)
+    with pytest.raises(TransferError, match=r"cannot create the link 'data/latest'.*--follow-links"):
+        deliver(new, inbox)
+    assert read_tree(inbox / "data") == OLD
+
+
 @pytest.mark.parametrize("folder", ["data", "data/dropped"])
 def test_a_read_only_folder_fails_before_the_swap_if_that_could_not_finish(
     inbox, new, file_system, monkeypatch, folder
