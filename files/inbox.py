@@ -152,6 +152,13 @@ class FileInbox:
         self._folder = os.path.realpath(self._folder)
         self._id = open_inbox(self._folder)
 
+    def _hello(self) -> Hello:
+        interfaces = interface_addresses()
+        wifi = tuple(one.address for one in interfaces if is_wireless(one))
+        return Hello(
+            self._id, wifi, tuple(sorted(one.address for one in interfaces if ":" not in one.address))
+        )
+
     async def _keep_tidy(self, worker: Worker) -> None:
         while True:
             await asyncio.sleep(_TIDY_INTERVAL)
@@ -166,7 +173,7 @@ class FileInbox:
     async def _receive(self, call: Call) -> AsyncIterator[bytes]:
         """Run a transfer, and yield its reports until it fails or the sender ends the call."""
         offer = request_of(call, Offer)
-        hello = Hello(self._id, await run_in_thread(_wifi_addresses, "covey worker"))
+        hello = await run_in_thread(self._hello, "covey worker")
         download = Download(self._node, call.peer, self._inbox, self._folder, offer, hello)
         key = call.peer.uuid, offer.transfer
         self._downloads[key] = download
@@ -216,7 +223,3 @@ class FileInbox:
             except (TransferError, OSError, Stopped) as error:
                 raise ServiceError(error) from None
             yield data
-
-
-def _wifi_addresses() -> tuple[str, ...]:
-    return tuple(interface.address for interface in interface_addresses() if is_wireless(interface))

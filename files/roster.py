@@ -45,7 +45,7 @@ class Machine:
 
     Attributes:
         aliases: the names by which a sender can choose it.
-        inbox_id: empty until it has answered.
+        inbox_id, own_addresses: empty until it has answered.
         stands_in: whether it is an agent that was found without the inbox, which another program there may open.
         is_gone: whether it has left the mesh, or no longer has the inbox.
         found_at, heard_at: when it was found, and when it has last reported, in `Roster.seconds`.
@@ -59,6 +59,7 @@ class Machine:
         self.address = address
         self.aliases = {name, *aliases}
         self.inbox_id = ""
+        self.own_addresses: tuple[str, ...] = ()
         self.stands_in = False
         self.is_gone = False
         self.found_at = 0.0
@@ -94,7 +95,11 @@ class Machine:
             return self.address == later.address
         has_same_inbox = bool(self.inbox_id) and self.inbox_id == later.inbox_id
         has_ended_before = self.is_gone and self.heard_at <= later.found_at
-        signs = has_same_inbox, self.name == later.name, self.address == later.address, has_ended_before
+        # All machines behind a NAT have its address.
+        has_same_address = self.address == later.address and (
+            has_ended_before or self.own_addresses == later.own_addresses
+        )
+        signs = has_same_inbox, self.name == later.name, has_same_address, has_ended_before
         return sum(signs) >= 3
 
 

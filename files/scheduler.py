@@ -194,7 +194,7 @@ class Scheduler:
         """Return the typical pace of the sender's jobs, which are slower than others because they share a full link."""
         if self._sender_paces:
             return median_low(self._sender_paces)
-        # If several machines wait for the first blocks, the slow link is the sender's, and more jobs would only fill it.
+        # If several machines wait for their first blocks, the sender's link is slow, and more jobs would only fill it.
         waiting = sum(any(job.source == self._sender for job in one.jobs.values()) for one in responsive)
         return inf if waiting > 1 else typical
 

@@ -341,6 +341,7 @@ class Sending:
                 machine.trouble = _trouble_of(report)
                 if report.hello is not None:
                     machine.inbox_id = report.hello.inbox_id
+                    machine.own_addresses = report.hello.addresses
                     receiver.is_on_wifi = machine.address in report.hello.wifi
                     self._roster.merge_restarts()
                 if report.verdict is not None:

@@ -145,6 +145,8 @@ class Hello(Value):
     inbox_id: str
     wifi: tuple[str, ...] = ()
     """Its addresses that are certainly on Wi-Fi."""
+    addresses: tuple[str, ...] = ()
+    """Its IPv4 addresses, sorted, which tell it from a clone behind the same NAT."""
 
 
 class Report(Value, omit_defaults=True):

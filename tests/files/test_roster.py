@@ -6,8 +6,9 @@ from covey.files.roster import Machine, Roster
 from covey.files.wire import Verdict
 
 
-def add(roster, name="pi", address="10.0.0.1", inbox_id="1"):
+def add(roster, name="pi", address="10.0.0.1", inbox_id="1", own_addresses=()):
     machine = Machine(name, address)
+    machine.own_addresses = own_addresses
     machine.inbox_id = inbox_id
     roster.add(uuid4(), machine)
     roster.merge_restarts()
@@ -25,6 +26,14 @@ def test_two_machines_of_one_name_count_as_two_even_if_they_are_clones_and_one_d
     assert not roster.is_finished
     roster.advance(31)
     assert [result.outcome for result in roster.results()] == ["failed", "updated"]
+
+
+@pytest.mark.parametrize(("own_address", "count"), [("192.168.1.2", 1), ("192.168.1.3", 2)])
+def test_clones_behind_one_nat_count_as_two_but_two_receivers_of_one_folder_as_one(own_address, count):
+    roster = Roster((), 1, 30)
+    add(roster, own_addresses=("192.168.1.2",))
+    add(roster, own_addresses=(own_address,))
+    assert len(roster.machines) == count
 
 
 @pytest.mark.parametrize("change", [{}, {"name": "pi-99"}, {"address": "10.0.0.2"}, {"inbox_id": "2"}])
