@@ -471,22 +471,31 @@ async def test_a_seed_reports_a_member_whose_heir_it_meets_first(world):
     assert mesh.exits[0].reason == "replaced"
 
 
+@pytest.mark.parametrize("port_name", ["port", "topics_port"])
 @simulated
 @pytest.mark.usefixtures("open_mesh")
-async def test_a_mailbox_closes_a_connection_whose_peer_vanishes_with_the_end_of_the_handshake(world):
+async def test_a_connection_is_closed_if_its_peer_vanishes_with_the_end_of_the_handshake(world, port_name):
     observer, victim = (await Mesh(world, "link").start(2)).members
-    port = observer.node._running.ports.port
+    port = getattr(observer.node._running.ports, port_name)
     # Unacknowledged data suspends keepalive.
     world.drop(
         lambda packet, _: (
             packet.sender is observer.host and packet.source[1] == port and b"READY" in packet.data
         )
     )
-    await victim.run(victim.node.whisper(observer.name, b"connect"))
+
+    async def connect():
+        await victim.node.whisper(observer.name, b"connect")
+        await victim.node.subscribe("news").__aenter__()
+
+    await observer.run(observer.node.publish("news", b"connect"))
+    await victim.run(connect())
     await asyncio.sleep(0.5)
     victim.host.unplug()
+    address = observer.host.address, port
+    assert any(local == address for local, _ in observer.host.connections)
     await asyncio.sleep(90)
-    assert not observer.host.connections
+    assert not any(local == address for local, _ in observer.host.connections)
 
 
 @pytest.mark.parametrize("silence", [0.1, 0.9, 1.02, 1.3])
