@@ -155,9 +155,8 @@ class FileInbox:
     def _hello(self) -> Hello:
         interfaces = interface_addresses()
         wifi = tuple(one.address for one in interfaces if is_wireless(one))
-        return Hello(
-            self._id, wifi, tuple(sorted(one.address for one in interfaces if ":" not in one.address))
-        )
+        ipv4 = sorted(one.address for one in interfaces if ":" not in one.address)
+        return Hello(self._id, wifi, tuple(ipv4))
 
     async def _keep_tidy(self, worker: Worker) -> None:
         while True:
