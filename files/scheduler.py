@@ -181,6 +181,11 @@ class Scheduler:
             return now - job.started_at >= _OVERDUE * pace * job.weight
 
         supply = _Supply(responsive, is_overdue)
+        if typical_from_sender == inf and not all(one.jobs for one in idle):
+            # The waiting machines may be the slow ones themselves. A few jobs with other blocks show that at no cost.
+            jobs = (job for one in responsive for job in one.jobs.values() if job.source == self._sender)
+            if now - min(job.started_at for job in jobs) >= _OVERDUE * _FIRST_PACE:
+                supply.load[self._sender] -= SLOTS
 
         def rank(receiver: Receiver) -> tuple[int, bool, int]:
             # Slow machines come last, because they would take long to pass new blocks on.
@@ -194,7 +199,7 @@ class Scheduler:
         """Return the typical pace of the sender's jobs, which are slower than others because they share a full link."""
         if self._sender_paces:
             return median_low(self._sender_paces)
-        # If several machines wait for their first blocks, the sender's link is slow, and more jobs would only fill it.
+        # If several machines wait for their first blocks, the sender's link may be slow, and repeats would fill it.
         waiting = sum(any(job.source == self._sender for job in one.jobs.values()) for one in responsive)
         return inf if waiting > 1 else typical
 

@@ -99,7 +99,20 @@ def test_the_first_jobs_are_not_repeated_although_they_take_long():
         for receiver in receivers:
             scheduler.handle_report(receiver, Report(Phase.RECEIVING), now)
         scheduler.plan(now)
-    assert sum(len(one.jobs) for one in receivers) == SLOTS
+    blocks = [job.blocks for one in receivers for job in one.jobs.values()]
+    assert len(blocks) == len(set(blocks)) == 2 * SLOTS
+
+
+@pytest.mark.parametrize("slow_count", [2, 3])
+def test_several_slow_machines_that_have_all_the_first_jobs_do_not_hold_up_another(slow_count):
+    scheduler = Scheduler(SENDER, manifest_of(BLOCKS))
+    receivers = [Receiver(UUID(int=number + 1), 0) for number in range(slow_count + 1)]
+    scheduler.receivers = {one.uuid: one for one in receivers}
+    for now, ready in ((0, receivers[:-1]), (10, receivers[:-1]), (20, receivers)):
+        for receiver in ready:
+            scheduler.handle_report(receiver, Report(Phase.RECEIVING), now)
+        scheduler.plan(now)
+    assert receivers[-1].jobs
 
 
 def test_a_slow_machine_that_has_all_the_first_jobs_does_not_hold_up_another():
