@@ -24,7 +24,7 @@ _FILLERS = [bytes(size) for size in (0, 5, 24, 24, 24, 24, 24, 24, 24, 24, 240, 
 _LARGE = bytes(40_000)
 _LARGE_EVERY = 5003
 _BURST = 1500
-_REDIAL = 0.08
+_BURSTS_PER_REDIAL = 12
 _TURNS = 4  # maximum number of event loop iterations before a call is cancelled
 
 
@@ -81,13 +81,16 @@ class Delivery:
     # -- sending ------------------------------------------------------------------------------------------
 
     async def _send_all(self) -> None:
+        bursts = 0
         while self.sent < self.count:
             until = min(self.count, self.sent + self.rng.randrange(1, _BURST))
             while self.sent < until:
                 await self._interrupt(self.rng.choice((self._send_some, self._send_batch))(until))
-            if self.rng.random() < _REDIAL:
+            # Redials are counted off, because timing decides which task draws which random number.
+            if bursts % _BURSTS_PER_REDIAL == 0:
                 await self._until_idle()
                 await self._redial()
+            bursts += 1
 
     async def _send_some(self, until: int) -> None:
         while self.sent < until:

@@ -24,16 +24,14 @@ pytestmark = pytest.mark.integration
 
 
 @pytest.mark.parametrize("binder", ["push", "pull"])
-@pytest.mark.parametrize(
-    ("endpoint", "count"), [("tcp://127.0.0.1:*", 100_000), ("ipc://{}/s", 30_000), ("inproc://d", 30_000)]
-)
+@pytest.mark.parametrize("endpoint", ["tcp://127.0.0.1:*", "ipc://{}/s", "inproc://d"])
 async def test_cancelled_calls_and_idle_reconnects_lose_nothing(
-    endpoint: str, count: int, binder: str, tmp_path: Path
+    endpoint: str, binder: str, tmp_path: Path
 ) -> None:
     async with Push() as push, Pull() as pull:
         bound, dialling = (push, pull) if binder == "push" else (pull, push)
         where = await bound.bind(endpoint.format(tmp_path))
-        delivery = Delivery(push, pull, count, random.Random(f"{endpoint}{binder}"), dialling, where)
+        delivery = Delivery(push, pull, 100_000, random.Random(f"{endpoint}{binder}"), dialling, where)
         await delivery.run()
         assert delivery.cancelled > 5
         assert delivery.redials > 0
