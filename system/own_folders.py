@@ -46,4 +46,5 @@ def _absolute_variable(name: str) -> str:
     Spec: XDG Base Directory Specification 0.8, "Basics".
     """
     path = os.environ.get(name, "")
-    return path if os.path.isabs(path) else ""
+    _, root, _ = os.path.splitroot(path)  # On Windows, `isabs` would also demand a drive.
+    return path if root else ""
