@@ -193,7 +193,7 @@ def main() -> None:
         jobs = measure(program, arguments)
         measured = _figures([job.began_at - job.arrived_at for job in jobs])
         ideal = _figures(ideal_waits(jobs, arguments.workers))
-        print("|", " | ".join([program, *map(_cell, measured, ideal)]), "|", flush=True)
+        print("|", " | ".join([program, *map(_cell, measured, ideal, strict=False)]), "|", flush=True)
 
 
 if __name__ == "__main__":

@@ -99,7 +99,7 @@ class AddressFollower:
                 changed.clear()
                 try:
                     is_complete = await self.serve(self._find(self._pins))
-                except (OSError, MemoryError):  # The process is out of file descriptors or memory.
+                except OSError, MemoryError:  # The process is out of file descriptors or memory.
                     is_complete = False
                 if not is_complete:
                     watch.repeat(_RETRY_DELAY)

@@ -25,7 +25,7 @@ async def main(name, model):
             while await reader.readline():
                 writer.write(f"{model},{name}\n".encode())
                 await writer.drain()
-        except (ConnectionError, ValueError):
+        except ConnectionError, ValueError:
             pass  # The client has vanished, or its line is too long.
         finally:
             writer.close()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import ServiceError, TransferError
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from covey.mesh.peer import Peer
     from covey.mesh.services.server import Call
     from covey.mesh.services.stream_reader import AnswerStream
-
-T = TypeVar("T")
 
 
 def open_stream(
@@ -35,7 +33,7 @@ def check_caller(call: Call) -> None:
         )
 
 
-def request_of(call: Call, kind: type[T]) -> T:
+def request_of[T](call: Call, kind: type[T]) -> T:
     """Check the caller, and return its request. Raises ServiceError if either is invalid."""
     check_caller(call)
     try:

@@ -227,7 +227,7 @@ class Download:
             async with open_stream(self._node, service, job.source, request) as answers:
                 async for data in answers:
                     await self._write(store, next(batches, []), data)
-        except (NoRoute, CallFailed, InvalidValue, DamagedBlock):
+        except NoRoute, CallFailed, InvalidValue, DamagedBlock:
             if is_from_sender:
                 raise
 

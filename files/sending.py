@@ -317,7 +317,7 @@ class Sending:
             self._scheduler.receivers[peer.uuid] = receiver
             try:
                 await self._follow_reports(peer, machine, receiver)
-            except (NoRoute, ProviderGone):
+            except NoRoute, ProviderGone:
                 machine.trouble = "it was lost, and has not come back"
                 return
             except CallFailed as error:

@@ -113,7 +113,7 @@ class Staging:
             os.link(below(self._state.target, path), self._place(path), follow_symlinks=False)
         except FileExistsError:
             raise collision(below(self._state.name, path)) from None
-        except (OSError, NotImplementedError):
+        except OSError, NotImplementedError:
             if os.path.lexists(self._place(path)):
                 raise collision(below(self._state.name, path)) from None
             return False
@@ -143,7 +143,7 @@ class Staging:
     def _copy(self, number: int, block: Block) -> bool:
         try:
             self.write([number], read_blocks(self._state.target, [block]))
-        except (FileNotFoundError, DamagedBlock):  # The old version is being changed.
+        except FileNotFoundError, DamagedBlock:  # The old version is being changed.
             return False
         self.needed -= block.size
         return True

@@ -60,7 +60,7 @@ def look_at(path: bytes, *, follow_links: bool = False) -> Found | None:
     """Return what a path names, or None if it does not exist."""
     try:
         status = os.stat(path, follow_symlinks=follow_links)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     kind = Kind.SPECIAL
     content = b""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from enum import IntEnum
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Final, Literal
 from uuid import UUID
 
 import msgspec
@@ -14,7 +14,6 @@ from covey.util.values import Value
 
 from .manifest import MAX_BATCH_BLOCKS
 
-T = TypeVar("T")
 DEFAULT_INBOX: Final = "default"
 DEFAULT_WAIT: Final = 30.0
 FROM_MEMBER: Final = {"$covey/files": "1"}
@@ -175,7 +174,7 @@ def encode(message: object) -> bytes:
     return msgspec.msgpack.encode(message)
 
 
-def decode(data: bytes, kind: type[T]) -> T:
+def decode[T](data: bytes, kind: type[T]) -> T:
     """Reverse `encode`. Raises TransferError if the message is invalid."""
     try:
         return msgspec.msgpack.decode(data, type=kind)

@@ -82,7 +82,7 @@ connections."""
 ANY_PORT: Final = PortRange(0, 0)
 
 
-def _bind_any(open_at: Callable[[int, bool], T]) -> T:
+def _bind_any[T](open_at: Callable[[int, bool], T]) -> T:
     for _ in range(_ANY_PORT_ATTEMPTS - 1):
         try:
             return open_at(0, True)

@@ -7,7 +7,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from covey.errors import StateError
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
@@ -32,7 +32,6 @@ from .events import (
 )
 from .headers import size_of
 
-T = TypeVar("T")
 EVENTS_LIMIT = 10_000
 """Maximum events queued per reader; beyond that, the oldest are replaced by a `Missed` with their count."""
 _MAX_BYTES = 256 << 20
@@ -51,7 +50,7 @@ _NODE_STOPPED = "the node has left the mesh"
 
 
 @asynchronous
-class DropQueue(Generic[T]):
+class DropQueue[T]:
     """A queue bounded by item count and total size, which evicts its oldest items when full.
 
     Attributes:

@@ -43,7 +43,7 @@ def _in_chunks(messages: Iterable[Payload | Sequence[Payload]]) -> Iterator[list
         while items := list(islice(upcoming, _CHUNK)):
             try:
                 chunk = as_messages(items)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 upcoming = iter(items)  # The loop below stops at the invalid message.
                 break
             yield chunk

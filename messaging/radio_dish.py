@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from covey.errors import MessageTooLarge, OptionError, ProtocolError, SocketClosed, StateError, WouldBlock
 from covey.options import Option
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from .option_types import Arguments
 
 MAX_GROUP = 255
-P = TypeVar("P")
 
 
 def group_bytes(group: str | bytes) -> bytes:
@@ -49,7 +48,7 @@ def group_as_text(encoded: bytes) -> str:
     return encoded.decode(errors="surrogateescape")
 
 
-class GroupTable(Generic[P]):
+class GroupTable[P]:
     """The members of each group, and the peers that are in all groups."""
 
     def __init__(self) -> None:

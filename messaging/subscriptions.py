@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Generic, TypeVar
 
 from covey.errors import ProtocolError
 
-P = TypeVar("P")
 Topic = bytes | bytearray | memoryview | str
 _CACHE_LIMIT = 4096
 _MAX_FAST_PATH_PREFIXES = 16
@@ -27,7 +25,7 @@ def as_topic(topic: Topic) -> bytes:
     raise TypeError(f"a topic must be str or bytes-like, not {type(topic).__name__}")
 
 
-class SubscriptionTable(Generic[P]):
+class SubscriptionTable[P]:
     """The topic prefixes that each peer has subscribed to. As in libzmq, duplicates are ignored.
 
     To match a message, its topic is truncated to each prefix length in use and looked up. The cost depends on the

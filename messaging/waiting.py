@@ -6,11 +6,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import cycle
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from covey.util.internals import ResumingFuture
-
-T = TypeVar("T")
 
 _CHECKS_PER_EVENT = 8
 """The pending items that are examined after an event. A check may also advance its item, as by asking a subscriber for
@@ -93,7 +91,7 @@ class WaitQueue:
         self._waiters.clear()
 
 
-class Pending(Generic[T]):
+class Pending[T]:
     """The items that a wait has found unfinished. As long as one remains, an event is no reason to search again.
 
     Args:

@@ -376,7 +376,6 @@ class ClientConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Handle what the client sent."""
-        data = bytes(data)  # On Windows, Python 3.11.0 passes a bytearray.
         if self._is_closed:
             return
         self._heard_at = time.monotonic()

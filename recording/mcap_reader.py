@@ -15,7 +15,7 @@ from math import inf
 from operator import itemgetter
 from struct import Struct
 from struct import error as StructError
-from typing import BinaryIO, Generic, TypeVar
+from typing import BinaryIO
 
 from mcap.data_stream import ReadDataStream
 from mcap.exceptions import McapError
@@ -25,7 +25,6 @@ from mcap.records import Channel
 from .compression import MAX_RECORD_SIZE, decompress
 from .formats import MAGIC, MESSAGE, RECORD, CorruptFile
 
-T = TypeVar("T")
 _DATA_OPCODES = (Opcode.SCHEMA, Opcode.CHANNEL, Opcode.MESSAGE)
 """Records that appear in chunks or, in files without chunks, at the top level."""
 _READ_SIZE = 1 << 20
@@ -50,7 +49,7 @@ _MESSAGE_HEADER_SIZE = MESSAGE.size - RECORD.size
 _received = itemgetter(0)
 
 
-class McapReader(Generic[T]):
+class McapReader[T]:
     """Reads one file, once.
 
     Args:
@@ -316,7 +315,7 @@ class McapReader(Generic[T]):
             return CorruptFile(f"checksum mismatch in the summary at byte {begin}")
         try:
             self._parse_summary(summary)
-        except (CorruptFile, StructError):
+        except CorruptFile, StructError:
             self._chunks = []
             return CorruptFile(f"invalid summary at byte {begin}")
         return None
@@ -340,7 +339,7 @@ class McapReader(Generic[T]):
         self._chunks.sort()
 
 
-def _pop_first(messages: list[T], count: int) -> list[T]:
+def _pop_first[T](messages: list[T], count: int) -> list[T]:
     """Remove the first messages from a list and return them."""
     first = messages[:count]
     del messages[:count]

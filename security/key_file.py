@@ -69,7 +69,7 @@ def file_version(path: str | os.PathLike[str]) -> tuple[int, ...]:
     """Return a value that changes with a file's content or mode; empty unless it is a regular file."""
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     if not stat.S_ISREG(status.st_mode):
         return ()
@@ -81,7 +81,7 @@ def _read_all(file: FileIO, limit: int) -> bytes:
     content = b""
     while len(content) < limit:
         chunk = file.read(limit - len(content))
-        if chunk is None and hasattr(os, "set_blocking"):  # It is a pipe whose writer has not written yet.
+        if chunk is None:  # It is a pipe whose writer has not written yet.
             os.set_blocking(file.fileno(), True)
         elif not chunk:
             break

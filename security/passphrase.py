@@ -141,6 +141,6 @@ def _key(passphrase: bytes, salt: bytes, cost: Cost) -> bytes:
 
     try:
         return argon2id.kdf(_KEY_SIZE, passphrase, salt, opslimit=cost.operations, memlimit=cost.kib << 10)
-    except (MemoryError, SodiumFailed):
+    except MemoryError, SodiumFailed:
         mib = max(cost.kib >> 10, 1)
         raise ResourceError("memory", f"a passphrase needs {mib} MiB of free memory") from None

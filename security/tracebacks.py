@@ -5,15 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import wraps
 from traceback import clear_frames
-from typing import ParamSpec, TypeVar
 
 from covey.errors import CoveyError
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-def scrub_traceback(function: Callable[P, R]) -> Callable[P, R]:
+def scrub_traceback[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Decorate `function` so that its exceptions carry neither its arguments nor the locals of deeper frames.
 
     covey's own exceptions lose these frames and their causes, except for an OSError, which reveals only a path. Other

@@ -73,7 +73,7 @@ class Acceptor:
         for _ in range(limit):
             try:
                 sock, address = accept_socket(self._listening)
-            except (BlockingIOError, InterruptedError, ConnectionError):
+            except BlockingIOError, InterruptedError, ConnectionError:
                 break
             except OSError as error:
                 if self._failed is not None:

@@ -13,7 +13,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from covey.util.internals import socket_pair, uses_select
 from covey.util.logs import get_logger
@@ -23,7 +23,6 @@ from .limits import FILE_LIMIT_REMEDY, file_limit, raise_file_limit
 if sys.platform != "win32":
     import fcntl  # A later import could fail for lack of a descriptor.
 
-T = TypeVar("T")
 
 OUT_OF_RESOURCES: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 """Errors of accept() that leave the listening socket readable."""
@@ -72,7 +71,7 @@ def accept_socket(listening: socket.socket) -> tuple[socket.socket, Any]:
     return _make_room(sock), address
 
 
-def _allocate(call: Callable[[], T]) -> T:
+def _allocate[T](call: Callable[[], T]) -> T:
     """Call a function that allocates a descriptor; on EMFILE, raise the limit and retry."""
     try:
         return call()

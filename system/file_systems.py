@@ -97,6 +97,6 @@ def try_lock(descriptor: int) -> bool:
             from fcntl import LOCK_EX, LOCK_NB, flock
 
             flock(descriptor, LOCK_EX | LOCK_NB)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True

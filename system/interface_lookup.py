@@ -84,7 +84,7 @@ def route_source(host: str) -> str | None:
             probe.connect((address, _DISCARD_PORT, 0, zone_number(zone) if zone else 0))
             source, _, _, index = probe.getsockname()
             return f"{source}%{zone_of(index)}" if index else str(source)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

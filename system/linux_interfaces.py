@@ -60,7 +60,7 @@ def list_links() -> list[Interface]:
         for _ in contents.load():
             pass
         return contents.rows()
-    except (OSError, ProtocolError):
+    except OSError, ProtocolError:
         return sorted(_query_ioctls(), key=lambda row: (row.index, row.family))
 
 
@@ -150,7 +150,7 @@ class LinkTable:
                 while self._advance() and self._loads == loads:
                     pass
             return self._current_rows()
-        except (OSError, ProtocolError):  # A sandbox may permit notifications, but no requests.
+        except OSError, ProtocolError:  # A sandbox may permit notifications, but no requests.
             self.latest = None
             return tuple(list_links())
 
@@ -184,7 +184,7 @@ class LinkTable:
             if self._loads:
                 self._current_rows()
             yield
-        except (OSError, ProtocolError):
+        except OSError, ProtocolError:
             self.latest = None
 
     def _advance(self) -> bool:

@@ -46,7 +46,7 @@ def _create_with_libc(name: str, flags: int) -> int:
         import ctypes
 
         create = ctypes.CDLL(None, use_errno=True).memfd_create
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         raise OSError(errno.ENOSYS, "neither this Python nor its C library has memfd_create") from None
     descriptor: int = create(name.encode(), flags)
     if descriptor < 0:

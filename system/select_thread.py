@@ -182,7 +182,7 @@ def _wait(
             writing = writers[part::parts]
             try:
                 readable, writable, failed = select.select(reading, writing, writing, timeout)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 closed = {descriptor for descriptor in (*readers, *writers) if _is_closed(descriptor)}
                 return (
                     [reader for reader in readers if reader in closed],
@@ -196,7 +196,7 @@ def _wait(
 def _is_closed(number: int) -> bool:
     try:
         select.select([number], [], [], 0)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return True
     return False
 

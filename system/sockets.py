@@ -329,7 +329,7 @@ def unanswered_for(sock: socket.socket) -> float | None:
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
         probes, segments, silence = _INFO.unpack(info)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     seconds: float = silence / 1000
     may_be_ignored = probes == 1 and seconds < _SECOND_PROBE_WITHIN
@@ -344,7 +344,7 @@ def kernel_round_trip(sock: socket.socket) -> float:
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIP.size)
         microseconds: int = _ROUND_TRIP.unpack(info)[0]
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return 0.0
     return microseconds / 1e6
 

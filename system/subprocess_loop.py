@@ -6,14 +6,12 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from covey.util.native import in_thread
 
-T = TypeVar("T")
 
-
-async def with_subprocesses(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def with_subprocesses[T](work: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Await `work()`, in another thread's loop if necessary. It must not use objects of the caller's loop.
 
     Cancel: cancels the work, and waits for its cleanup.
@@ -23,7 +21,7 @@ async def with_subprocesses(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
     return await work()
 
 
-async def _in_new_loop(
+async def _in_new_loop[T](
     work: Callable[[], Coroutine[Any, Any, T]], new_loop: Callable[[], asyncio.AbstractEventLoop]
 ) -> T:
     cancellation: Future[None] = Future()

@@ -104,7 +104,7 @@ def _has_members(group: int) -> bool:
         return False
     try:
         os.killpg(group, 0)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     if sys.platform != "linux":
         return True

@@ -104,6 +104,6 @@ def peer_process(sock: socket.socket) -> tuple[int, int, int] | None:
             raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
             process, user, group = _CREDENTIALS.unpack(raw)
             return user, group, process
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     return None

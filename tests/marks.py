@@ -41,4 +41,4 @@ def further_seeds_repeat(seeds: Iterable[object], first: int = 2) -> list[object
 
 
 forks_with_threads = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
-"""From version 3.12, Python warns of every fork in a process that has threads."""
+"""Python warns of every fork in a process that has threads."""

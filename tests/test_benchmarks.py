@@ -21,7 +21,7 @@ def table_of(benchmark, *arguments):
 @pytest.mark.needs("zenoh")
 def test_the_fan_out_benchmark_runs_every_program() -> None:
     programs = ["covey", "covey-tcp", "cyclonedds", "lcm", "zenoh"]
-    if sys.version_info >= (3, 14):
+    if sys.version_info >= (3, 15):
         programs.remove("cyclonedds")  # It has no wheels, so the group `interop` leaves it out.
     heading, _, wire_bytes, *_ = table_of("fan_out", "--smoke", "--programs", ",".join(programs), "12")
     assert heading[3:] == programs

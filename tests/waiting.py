@@ -58,6 +58,6 @@ async def event_of(events: AsyncIterable[Any], kind: type, **wanted: object) -> 
 def _timeout_error(condition: Callable[[], object], timeout: float, result: object) -> TimeoutError:
     try:
         name = " ".join(inspect.getsource(condition).split())
-    except (OSError, TypeError):
+    except OSError, TypeError:
         name = repr(condition)
     return TimeoutError(f"still {result!r} after {timeout} s: {name}")

@@ -108,7 +108,7 @@ class LogBuffer(io.RawIOBase):
                 self._is_mid_line = chunk[at - 1 : at] != b"\n"
                 with self._changed:
                     self._changed.notify_all()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._was_cut = self._is_mid_line
         return chunk[at:]
 
@@ -181,6 +181,6 @@ def _is_same_file(first: TextIO, second: TextIO) -> bool:
 def _is_file(stream: TextIO) -> bool:
     try:
         stream.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

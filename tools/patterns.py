@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from .durations import Seconds
 from .options import Command
-
-T = TypeVar("T")
 
 PATTERN_HELP = (
     "A pattern matches whole levels: motor/1 matches motor/1 and motor/1/speed, but not motor/10. * matches one level"
@@ -40,7 +38,7 @@ def timestamps_option(command: Command) -> Command:
 
 
 @asynccontextmanager
-async def in_tasks(coroutines: Iterable[Coroutine[Any, Any, T]]) -> AsyncIterator[list[asyncio.Task[T]]]:
+async def in_tasks[T](coroutines: Iterable[Coroutine[Any, Any, T]]) -> AsyncIterator[list[asyncio.Task[T]]]:
     """Run coroutines until the block ends. Unlike a TaskGroup, this does not wrap the errors that commands explain."""
     tasks = [asyncio.create_task(coroutine, name="pattern") for coroutine in coroutines]
     try:

@@ -66,7 +66,7 @@ def numeric_family(host: str) -> socket.AddressFamily | None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         socket.inet_pton(family, host.partition("%")[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return family
 

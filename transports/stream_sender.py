@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
 from itertools import accumulate, islice, repeat, takewhile
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from covey.errors import ProtocolError
 from covey.system.readers import socket_watcher
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from .raw import RawConnection
     from .shared_memory import MemoryWriter
 
-Method = TypeVar("Method", bound=Callable[..., None])
 
 _BATCH_BYTES = 256 * 1024  # approximate number of bytes encoded at a time
 _SEALED_BATCH_BYTES = 512 * 1024  # likewise when sealed: each flush ends with a partial record
@@ -57,7 +56,7 @@ _SHARED_MEMORY_RETRY = 0.0005
 _CONTROL_BACKLOG = 64 * 1024  # bytes of PONGs that a peer may leave unread before the connection is closed
 
 
-def closes_on_error(method: Method) -> Method:
+def closes_on_error[Method: Callable[..., None]](method: Method) -> Method:
     """Close the connection if a method raises: the rest of the received data could no longer be decoded in order."""
 
     @wraps(method)
@@ -72,7 +71,7 @@ def closes_on_error(method: Method) -> Method:
     return cast("Method", guarded)
 
 
-def closes_soon_on_error(method: Method) -> Method:
+def closes_soon_on_error[Method: Callable[..., None]](method: Method) -> Method:
     """Close the connection soon if a method raises: partially sealed or sent data cannot be retried."""
 
     @wraps(method)
@@ -314,7 +313,7 @@ class StreamSender:
             data = buffers[0]
             try:
                 count = self._sock.send(data)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 count = 0
             except OSError as error:
                 self._unsent.append(data)  # Now nothing more is taken from the outbox.
@@ -343,7 +342,7 @@ class StreamSender:
                     count = self._sock.send(unsent[0])
                 else:
                     count = send_buffers(self._sock, [unsent[at] for at in range(min(len(unsent), _IOV_MAX))])
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return False
             except OSError as error:
                 self._loop.call_soon(self._on_write_error, error)

@@ -10,7 +10,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
-        with: {python-version: "3.13"}
+        with: {python-version-file: .python-version}
       - run: pip install build twine
       - run: python -m build
       - run: twine check --strict dist/*

@@ -12,7 +12,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
-        with: {python-version: "3.13"}
+        with: {python-version-file: .python-version}
       - run: pip install --editable . --group docs
       - run: sphinx-build -W docs build/site
       - uses: actions/upload-pages-artifact@v5

@@ -8,18 +8,17 @@ permissions: {contents: read}
 
 jobs:
   linux:
-    name: Linux, Python ${{ matrix.python }}
+    name: Linux
     runs-on: ubuntu-latest
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     # The tests make network namespaces and boot a small kernel.
-    container: {image: "python:${{ matrix.python }}-trixie", options: --privileged}
+    container: {image: "python:3.14-trixie", options: --privileged}
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
         with: {fetch-depth: 0} # Nodes of earlier commits join a mesh with the current one.
+      - uses: actions/setup-node@v6
+        with: {node-version: "26"}
+      - uses: mamba-org/setup-micromamba@v2 # It installs Python for Windows.
       - run: .ci/run full
 
   unit:
@@ -28,7 +27,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v7
@@ -51,8 +50,8 @@ jobs:
       fail-fast: false
       matrix:
         system: [windows-latest, macos-latest]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
-        include: [{system: windows-11-arm, python: "3.13"}]
+        python: ["3.14", "3.15"]
+        include: [{system: windows-11-arm, python: "3.14"}]
     timeout-minutes: 60
     defaults: {run: {shell: bash}}
     steps:

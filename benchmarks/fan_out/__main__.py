@@ -79,7 +79,7 @@ def _rows(scenario: Scenario, rounds: list[list[list[Result]]]) -> Iterator[list
 
 def _print_row(cells: Sequence[str]) -> None:
     widths = (9, 7, 30, *[10] * (len(cells) - 3))
-    print("|", " | ".join(map(str.ljust, cells, widths)), "|", flush=True)
+    print("|", " | ".join(map(str.ljust, cells, widths, strict=False)), "|", flush=True)
 
 
 if __name__ == "__main__":

@@ -326,7 +326,7 @@ def _resolver() -> AbstractResolver:
     return Resolver()
 
 
-async def _lines(response: ClientResponse) -> AsyncGenerator[bytes, None]:
+async def _lines(response: ClientResponse) -> AsyncGenerator[bytes]:
     """Yield whole lines of at most `MAX_RESPONSE_SIZE` bytes; the last one may lack its line break."""
     buffer = bytearray()
     async for chunk in response.content.iter_any():
@@ -404,7 +404,7 @@ def _load_client(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:
     files = store.ca_file
     try:
         context = ssl.create_default_context(cafile=store.ca_file or None)
-        # Python 3.13 refuses authorities without some extensions, as `openssl req -x509` creates. etcdctl accepts them.
+        # Python refuses authorities without some extensions, as `openssl req -x509` creates. etcdctl accepts them.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if store.cert_file:
             files = f"{store.cert_file} or {store.key_file}"

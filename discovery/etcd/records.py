@@ -59,7 +59,7 @@ class OpenRecords:
             content = json.loads(value)
             uuid = UUID(content["uuid"])
             endpoint = content["endpoint"]
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        except ValueError, KeyError, TypeError, AttributeError, RecursionError:
             return Discard.MALFORMED
         if key != self.prefix + uuid.hex.encode():
             return Discard.MALFORMED
@@ -118,7 +118,7 @@ def read_content(content: bytes) -> Record | Discard:
     try:
         uuid, public_key, sequence, port, length = _CONTENT.unpack_from(content)
         host = content[_CONTENT.size : _CONTENT.size + length].decode()
-    except (StructError, UnicodeDecodeError):
+    except StructError, UnicodeDecodeError:
         return Discard.MALFORMED
     endpoint = f"tcp://{TcpAddress(host, port)}" if host else None
     if not is_canonical_key(public_key):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -40,8 +40,6 @@ MAX_RESPONSE_SIZE = 16 << 20
 """Maximum size in bytes of a response, or of one line of a watch."""
 REPEAT_INTERVAL = 30.0
 """Seconds after which the sighting of a node is repeated, in case it has become reachable."""
-
-_Response = TypeVar("_Response")
 
 
 class KeyValue(Value):
@@ -142,7 +140,7 @@ def decode_object(text: bytes) -> dict[str, Any]:
     """
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ProtocolError(f"etcd: the response is not JSON: {text[:40]!r}") from None
     if not isinstance(value, dict):
         raise ProtocolError(f"etcd: the response is not a JSON object: {text[:40]!r}")
@@ -176,7 +174,7 @@ def decode_ttl(line: Mapping[str, Any]) -> int:
     return _read(line["result"], _Lease).TTL
 
 
-def _read(response: object, kind: type[_Response]) -> _Response:
+def _read[Response](response: object, kind: type[Response]) -> Response:
     try:
         return msgspec.convert(response, kind, strict=False)
     except msgspec.ValidationError as error:

@@ -145,7 +145,7 @@ class Zone:
 
         try:
             return LinkResponder(self.interfaces)
-        except (OSError, RuntimeError):  # zeroconf raises RuntimeError if an IPv6 address has disappeared.
+        except OSError, RuntimeError:  # zeroconf raises RuntimeError if an IPv6 address has disappeared.
             if (interfaces := self._initial_interfaces()) != self.interfaces:
                 self.interfaces = interfaces
                 return self._open_responder()

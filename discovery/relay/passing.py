@@ -118,7 +118,7 @@ class Splice:
         began = time.thread_time()
         try:
             size = source.recv_into(buffer)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError:
             size = 0
@@ -177,7 +177,7 @@ def _write(target: socket.socket, data: memoryview | bytes) -> int:
     """Return the number of bytes consumed. Data for a broken end is discarded; reading from it reports the break."""
     try:
         return target.send(data)
-    except (BlockingIOError, InterruptedError):
+    except BlockingIOError, InterruptedError:
         return 0
     except OSError:
         return len(data)

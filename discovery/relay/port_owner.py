@@ -55,7 +55,7 @@ async def loses_full_packets(endpoint: str, uuid: UUID, timeout: float) -> bool:
                 if not await _is_answered(small, timeout):
                     return False
             return not await _is_answered(full, timeout)
-    except (OSError, EndpointError):
+    except OSError, EndpointError:
         return False  # A port that accepts no connection shows nothing about packet sizes.
 
 

@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from covey.errors import CoveyError
 from covey.system.descriptors import closing_on_error
@@ -22,7 +22,6 @@ _MAX_UNREAD = 64
 _READ_TIMEOUT = 5.0
 """The most new connections whose first message is awaited, and the seconds that each gets. Any host can open them, so
 the oldest makes room. A real client sends at once, and the time allows for retransmissions."""
-T = TypeVar("T")
 
 
 class Reception:
@@ -128,7 +127,7 @@ async def read_exactly(sock: socket.socket, size: int) -> bytes:
     return data
 
 
-async def first_connected(
+async def first_connected[T](
     attempts: Sequence[Coroutine[Any, Any, tuple[socket.socket, T]]],
 ) -> tuple[socket.socket, T]:
     """Return the result of the first attempt that succeeds, and cancel the others; else raise the first one's error."""
@@ -147,7 +146,7 @@ async def first_connected(
             abandon(task)
 
 
-def abandon(attempt: asyncio.Future[tuple[socket.socket, T]]) -> None:
+def abandon[T](attempt: asyncio.Future[tuple[socket.socket, T]]) -> None:
     """Cancel an attempt to connect, and close its connection if it has made one."""
 
     def close(done: asyncio.Future[tuple[socket.socket, T]]) -> None:

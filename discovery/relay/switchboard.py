@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Generic, TypeVar
 from uuid import UUID
 
 from covey.util.bounded import MAX_SENDERS, BoundedTable
@@ -23,7 +22,6 @@ MAX_INVITATIONS = 32
 MAX_GUESSES = 10
 """Maximum join attempts per invitation number per minute."""
 _MINUTE = 60.0
-C = TypeVar("C")
 
 
 class Switchboard:
@@ -75,7 +73,7 @@ class Switchboard:
             del self._pairs[member]
 
 
-class Invitations(Generic[C]):
+class Invitations[C]:
     """Members that wait for a new machine, by the number of their code.
 
     This is all that a hub does for non-members. `C` is what the hub keeps for a waiting member.

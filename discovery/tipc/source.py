@@ -154,7 +154,7 @@ class TipcSource:
                 return
             try:
                 data, sender = self._socket.recvfrom(_MAX_DATAGRAM)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except OSError as error:
                 _logger.warning("tipc: cannot read introductions: %s", error)

@@ -175,7 +175,7 @@ def decode_details(text: str) -> Details | None:
             is_canonical = host_address(str(ip_interface(entry).ip)) == entry.partition("/")[0]
             if not is_canonical:
                 return None
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
     return details
 

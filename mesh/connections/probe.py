@@ -81,7 +81,7 @@ async def probe(
     try:
         address = parse_tcp(endpoint, for_bind=False)
         family, where = (await lookup(address.host, address.port))[0]
-    except (EndpointError, OSError):
+    except EndpointError, OSError:
         return Evidence.SILENT
     for pause in (0.0, *_RECHECKS):
         await asyncio.sleep(pause)

@@ -5,16 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import inf
-from typing import Generic, TypeVar
 
 from covey.util.timers import EarliestTimer
 
-T = TypeVar("T")
 _SCAN_PAUSE = 1e-6
 """Minimum seconds between two scans, per watched item, so that scanning takes only a fraction of the CPU time."""
 
 
-class Deadlines(Generic[T]):
+class Deadlines[T]:
     """Calls `expire` with each item that is still there at its deadline, a time of the event loop."""
 
     def __init__(self, expire: Callable[[T], None]) -> None:

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
-from typing import Generic, TypeVar
 
 from covey.errors import StateError
 from covey.system.threads import ThreadedIterator
 
-J = TypeVar("J")
 
-
-class JobSource(Generic[J]):
+class JobSource[J]:
     """An iterable of jobs. A synchronous one is read during `read_ahead`, and an asynchronous one by a task.
 
     Args:

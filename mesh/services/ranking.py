@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Generic, TypeAlias, TypeVar
+from typing import TypeAlias
 
-T = TypeVar("T")
 Rank: TypeAlias = tuple[float, ...]
 
 
-class Ranking(Generic[T]):
+class Ranking[T]:
     """Items by rank; among equals, the one that has had the rank longest comes first.
 
     `first` compares all distinct ranks, so there should be few of them.

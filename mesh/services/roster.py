@@ -9,14 +9,12 @@ import heapq
 import os
 from collections.abc import Collection
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from .failure_guard import FailureGuard
 from .open_call import Candidate
 from .providers import Load
 from .ranking import Rank, Ranking
-
-C = TypeVar("C", bound=Candidate)
 
 _OPEN = 0
 _UNCERTAIN = 1
@@ -30,7 +28,7 @@ MAX_OVERFILL: Final = 2
 the provider busy. Further calls would only fail if the provider dies, and their answers could pile up in its memory."""
 
 
-class Roster(Generic[C]):
+class Roster[C: Candidate]:
     """Ranks the candidates. `place` must be called after each change to one.
 
     Args:
@@ -231,7 +229,7 @@ def _rank_for_asking(candidate: Candidate, *, has_room: bool) -> Rank:
     return (_UNCERTAIN if is_worth_asking else _OCCUPIED, calls)
 
 
-def _set_member(members: dict[C, None], candidate: C, *, is_member: bool) -> None:
+def _set_member[C: Candidate](members: dict[C, None], candidate: C, *, is_member: bool) -> None:
     if is_member:
         members[candidate] = None
     else:

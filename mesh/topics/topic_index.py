@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from .pattern import TopicPattern, end_keys, level_keys
 
@@ -33,10 +33,7 @@ class Named(Protocol):
     is_exact_only: bool
 
 
-T = TypeVar("T", bound=Named)
-
-
-class _Levels(Generic[T]):
+class _Levels[T: Named]:
     """Topics by the keys of their levels."""
 
     def __init__(self, keys_of: _KeysOf) -> None:
@@ -75,7 +72,7 @@ class _Levels(Generic[T]):
         return groups if count < limit else None
 
 
-class TopicIndex(Generic[T]):
+class TopicIndex[T: Named]:
     """Indexes a table's topics by name and by level. Each index is built when it is first needed.
 
     Args:
@@ -176,7 +173,7 @@ class TopicIndex(Generic[T]):
         return self._sorted
 
 
-def _range(order: list[T], prefix: bytes) -> slice:
+def _range[T: Named](order: list[T], prefix: bytes) -> slice:
     """Return where the topics with a prefix are in a sorted list."""
     begin = bisect_left(order, prefix, key=_by_name)
     # No UTF-8 text contains the byte 0xFF, so this key sorts after all topics with the prefix.

@@ -153,7 +153,7 @@ def compact_json(data: bytes) -> bytes | None:
     """Return JSON without whitespace, or None if it is invalid. Numbers and strings keep their spelling."""
     try:
         return msgspec.json.format(data.removeprefix(BOM_UTF8).decode(), indent=-1).encode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

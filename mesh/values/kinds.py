@@ -163,7 +163,7 @@ def describe(kind: Any) -> inspect.Type:
     """Return msgspec's description of a type, or that of `Any` if only pydantic understands it."""
     try:
         return inspect.type_info(kind)
-    except (NameError, TypeError, RecursionError):
+    except NameError, TypeError, RecursionError:
         return inspect.AnyType()
 
 

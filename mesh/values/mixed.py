@@ -104,7 +104,7 @@ class MixedReader:
             return self._decode(data, Any)
         if isinstance(parts, list):
             item_types = chain(_item_types(info), repeat(_ANY))
-            return list(map(self._read, item_types, parts))
+            return list(map(self._read, item_types, parts, strict=False))
         if isinstance(info, inspect.DictType):
             keys = [self._read_key(info.key_type, key) for key in parts]
             values = [self._read(info.value_type, part) for part in parts.values()]

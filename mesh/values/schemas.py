@@ -84,7 +84,7 @@ def schema_of(kind: Any) -> Schema:
     """Return the core schema of one of pydantic's classes."""
     try:
         return dict(kind.__pydantic_core_schema__)
-    except (AttributeError, TypeError, RuntimeError):
+    except AttributeError, TypeError, RuntimeError:
         return {}  # The class is complete only as a part of another, whose schema then includes it.
 
 

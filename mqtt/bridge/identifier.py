@@ -32,7 +32,7 @@ def _stored_token() -> bytes:
         with suppress(KeyFileError):  # The file usually exists already.
             write_key_file(path, secrets.token_hex(16) + "\n", secret=False, overwrite=False)
         return path.read_bytes()
-    except (OSError, KeyFileError):
+    except OSError, KeyFileError:
         # A service may have no writable folder. The fallback stays the same as long as the network namespace exists.
         return machine_id().encode()
 

@@ -43,6 +43,6 @@ def take_stop(name: str, stopped_after: float) -> list[Position]:
         data = path.read_bytes()
         path.unlink()
         content = msgspec.json.decode(data, type=_Content)
-    except (OSError, KeyFileError, ValueError):
+    except OSError, KeyFileError, ValueError:
         return []
     return content.positions if content.stopped_at >= stopped_after else []

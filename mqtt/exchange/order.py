@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Hashable
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 from uuid import UUID
 
 from ..protocol.messages import Batch
@@ -18,8 +18,6 @@ from ..sessions.session import ClientRoute, ClientSession
 
 _MAX_DEFERRED_BYTES = 128 << 20
 """Memory limit for deferred messages, each counted once per client. Beyond it, they are delivered out of order."""
-
-Cover = TypeVar("Cover", bound=Hashable)
 
 
 class _Deferred(NamedTuple):
@@ -30,7 +28,7 @@ class _Deferred(NamedTuple):
     route: ClientRoute
 
 
-class ClientOrder(Generic[Cover]):
+class ClientOrder[Cover: Hashable]:
     """Defers a client's messages while one of its covers, the broker's subscriptions in the mesh, lags behind.
 
     Args:

@@ -28,7 +28,7 @@ def decode_content(content_type: str, body: bytes) -> tuple[EncodingName, bytes]
     if media_type.startswith("text/"):
         try:
             return "text", body.decode(_charset_in(parameters)).encode()
-        except (ValueError, LookupError):
+        except ValueError, LookupError:
             raise InvalidValue("The body is not text in its charset, by default UTF-8.") from None
     if media_type == _FORM or "json" in media_type:
         # The reader decides, as for `covey pub` and for MQTT messages without a content type.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from .messages import text_size
 from .packets import BAD_FILTER, BAD_TOPIC, FORBIDDEN_CHARACTERS, PROTOCOL_ERROR, PacketRefused
@@ -31,7 +31,6 @@ MAX_TOPIC = 0xFFFF
 _LEVEL_OVERHEAD = 300
 Levels = tuple[str, ...]
 """A topic or filter, split at its slashes."""
-T = TypeVar("T")
 
 
 def contains_wildcard(text: str) -> bool:
@@ -161,7 +160,7 @@ _Level = dict[str | None, Any]
 """A tree node: its children by name, and its own value under the key None."""
 
 
-class LevelTree(Generic[T]):
+class LevelTree[T]:
     """A trie of values by topic or filter. Lookup time barely depends on the number of non-matching entries.
 
     A tree holds either filters, which `matching` compares with a topic, or topics, which `within` compares with a

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
 
-Session = TypeVar("Session")
-Entry = TypeVar("Entry")
-
-
-class Changes(Generic[Session, Entry]):
+class Changes[Session, Entry]:
     """What has changed since a write. A message that was queued and acknowledged in that time leaves no trace.
 
     Attributes:
@@ -38,7 +33,7 @@ class Changes(Generic[Session, Entry]):
             self.removed.add(serial)
 
 
-class Journal(Generic[Session, Entry]):
+class Journal[Session, Entry]:
     """The unwritten changes of all sessions.
 
     Attributes:

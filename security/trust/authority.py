@@ -186,7 +186,7 @@ class Authority:
         known_path = os.path.join(self.directory, KNOWN_AUTHORITY_FILE)
         try:
             known = bytes.fromhex(read_key_file(known_path, secret=False))
-        except (KeyFileError, ValueError):
+        except KeyFileError, ValueError:
             # If the folder is read-only, no program can change the authority either.
             with contextlib.suppress(KeyFileError):
                 remember_authority(self.directory, membership.authority)
@@ -212,7 +212,7 @@ class Authority:
         for name in names[:MAX_GUESTS]:
             try:
                 guests[name] = dearmor(CERTIFICATE_TITLE, _read(os.path.join(self.directory, name)))
-            except (KeyFileError, ProtocolError):
+            except KeyFileError, ProtocolError:
                 guests[name] = b"unreadable"  # This is not a valid certificate, so the caller reports it.
         return guests
 

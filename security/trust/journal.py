@@ -114,7 +114,7 @@ class Journal:
                 predecessors.append(signature)
                 entry = JournalEntry.decode(text)
                 entry.members()
-            except (ValueError, ProtocolError):
+            except ValueError, ProtocolError:
                 self.faults.append(f"line {number} cannot be read")
                 continue
             signed_by = _find_signer(keys, signature, predecessors[:-1], text)

@@ -15,7 +15,7 @@ import re
 from abc import abstractmethod
 from collections.abc import Callable
 from itertools import pairwise
-from typing import ClassVar, NoReturn, Self, TypeVar
+from typing import ClassVar, NoReturn, Self
 
 from msgspec.structs import replace
 
@@ -192,7 +192,6 @@ class Document(Value, kw_only=True):
         return is_signed(public_key, self.signature, self.purpose, self.body())
 
 
-_Decoded = TypeVar("_Decoded")
 _LINE_LENGTH = 64
 MAX_ARMORED = 1 << 22
 """Maximum length in characters. The largest document, a membership with a full revocation list, has two million."""
@@ -212,7 +211,7 @@ def find_armored(title: str, text: str) -> bytes | None:
     return None if found is None else dearmor(title, found.group())
 
 
-def read_document(path: str, title: str, decode: Callable[[bytes], _Decoded]) -> _Decoded:
+def read_document[Decoded](path: str, title: str, decode: Callable[[bytes], Decoded]) -> Decoded:
     """Return the decoded document from an armored file. Raises KeyFileError if it cannot be read or is malformed."""
     try:
         return decode(dearmor(title, read_key_file(path, secret=False, limit=MAX_ARMORED)))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from covey.blocking.program import Program, program
 from covey.endpoint import split_endpoint
@@ -25,7 +25,6 @@ from covey.util.native import to_thread
 if TYPE_CHECKING:
     from covey.transports.names import BoundName, BoundSocket
 
-T = TypeVar("T")
 _MAX_NAME_BYTES: Final = 200
 """Leaves room in the service name for the socket type and port."""
 _IDLE_TIMEOUT: Final = 10.0
@@ -76,7 +75,7 @@ class MeshNames:
         return await _with_names(node, lambda names: names.follow(endpoint, loop, found))
 
 
-async def _with_names(node: object, use: Callable[[SocketNames], Coroutine[Any, Any, T]]) -> T:
+async def _with_names[T](node: object, use: Callable[[SocketNames], Coroutine[Any, Any, T]]) -> T:
     """Call `use` with the socket names of a node's mesh, in the node's event loop.
 
     Raises:
@@ -101,7 +100,7 @@ _shared_nodes: dict[_Key, asyncio.Task[SocketNames]] = {}
 """Shared nodes, keyed by their environment variables."""
 
 
-async def _with_shared(running: Program, use: Callable[[SocketNames], Awaitable[T]]) -> T:
+async def _with_shared[T](running: Program, use: Callable[[SocketNames], Awaitable[T]]) -> T:
     """Get the shared node and use it in one step, so that it cannot leave while the caller's loop is busy."""
     variables = {**os.environ, TEST_PORT: current_test_network()}
     settings = frozenset((name, value) for name, value in variables.items() if name.startswith("COVEY_"))

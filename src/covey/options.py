@@ -7,12 +7,10 @@ for no limit.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, cast, overload
 
 from covey.errors import OptionError
 from covey.util.suggestions import closest
-
-T = TypeVar("T")
 
 
 def _convert_int(value: object) -> int:
@@ -56,7 +54,7 @@ _CONVERTERS: dict[type, Callable[[object], object]] = {
 }
 
 
-class Option(Generic[T]):
+class Option[T]:
     """One option, a validated attribute of every `OptionHolder`.
 
     Args:

@@ -56,7 +56,6 @@ threading.Thread(target=run).start()
 
 @pytest.mark.integration
 @pytest.mark.skipif(sys.platform != "linux", reason="it names the loopback interface")
-@pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="these start no thread by then")
 def test_a_node_starts_and_works_after_the_main_thread_has_returned(tmp_path):
     command = [sys.executable, "-c", LATE_THREAD]
     done = subprocess.run(

@@ -125,23 +125,8 @@ def test_a_quoted_annotation_is_a_single_string() -> None:
     assert joined == []
 
 
-def test_nothing_is_raised_where_early_pythons_put_it_in_a_group() -> None:
-    """Before Python 3.11.4, as in Debian 12, `except` does not catch what a handler with `except*` raises."""
-    raised = [
-        f"{name}: {node.lineno}"
-        for name, path in modules().items()
-        if "except*" in path.read_text()
-        for attempt in ast.walk(ast.parse(path.read_text()))
-        if isinstance(attempt, ast.TryStar)
-        for handler in attempt.handlers
-        for node in handler.body
-        if isinstance(node, ast.Raise)
-    ]
-    assert raised == []
-
-
 def test_no_module_uses_the_timeout_of_asyncio() -> None:
-    """It fails during cleanup on Python 3.11.2; see `covey.util.timers.timeout`."""
+    """It fails in a blocking call that has no task yet; see `covey.util.timers.timeout`."""
     use = re.compile(rb"(?<!`async )with asyncio\.timeout")  # Advice to users may quote it.
     assert [name for name, path in modules().items() if use.search(path.read_bytes())] == []
 

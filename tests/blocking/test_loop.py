@@ -151,20 +151,9 @@ def test_a_forked_process_has_a_helper_of_its_own(loop: Loop) -> None:
 
 @pytest.mark.integration
 def test_a_coroutine_may_run_another_loop_where_each_thread_has_one_task() -> None:
-    """Emulates Python 3.14 and later, which refuse to run a task of one loop inside a task of another."""
+    """Python refuses to run a task of one loop inside a task of another."""
     program = """
-        import asyncio, threading
-        from asyncio import tasks
-        running = threading.local()
-        def enter(loop, task):
-            if getattr(running, "task", None) is not None:
-                raise RuntimeError("cannot enter into a task while another one is being executed")
-            running.task = task
-        def leave(loop, task):
-            running.task = None
-        tasks._enter_task, tasks._leave_task = enter, leave
-        tasks.current_task = asyncio.current_task = lambda loop=None: getattr(running, "task", None)
-        tasks.Task = asyncio.Task = tasks._PyTask
+        import asyncio
         from covey.blocking.loop import Loop
         async def main():
             loop, this = Loop(), asyncio.current_task()

@@ -30,7 +30,7 @@ from tests.mesh.values.test_models import every_kind
 from tests.mqtt.helpers import Client
 from tests.tools.cli import covey_command, covey_environment
 
-pytestmark = [pytest.mark.integration, pytest.mark.lowest_versions]
+pytestmark = pytest.mark.integration
 
 VALUES = [49, {"gain": 2.5}, [1, None], "open"]
 """As MessagePack, 49 is the character `1`."""
@@ -163,11 +163,7 @@ async def by_mqtt5(site, service):
     ]
 
 
-CALLERS = [by_call, by_encoded_call, by_call_all, by_map]
-CALLERS += [
-    pytest.param(command, marks=pytest.mark.not_for_lowest_versions)
-    for command in (by_call_command, by_map_command)
-]
+CALLERS = [by_call, by_encoded_call, by_call_all, by_map, by_call_command, by_map_command]
 CALLERS += [by_http, by_curl_default, by_mqtt, by_mqtt5]
 
 
@@ -195,7 +191,6 @@ async def test_bytes_stay_bytes_unless_a_type_or_a_content_type_says_otherwise(s
 
 @pytest.mark.needs("pydantic", "google.protobuf")
 @every_kind
-@pytest.mark.not_for_lowest_versions
 async def test_http_and_mqtt_clients_exchange_models_as_json(site, make):
     value, plain, invalid = make()
     kind = type(value)
@@ -303,7 +298,6 @@ async def over_mqtt(site, value, kind):
 
 @pytest.mark.needs("pydantic", "google.protobuf")
 @pytest.mark.parametrize("send", [over_a_topic, over_a_call, over_a_program, over_http, over_mqtt])
-@pytest.mark.not_for_lowest_versions
 async def test_all_paths_exchange_models_equal_but_for_what_their_json_hides(site, send):
     async with (
         asyncio.timeout(60),

@@ -89,7 +89,7 @@ def talk(seal: str, change: Change) -> tuple[int, int]:
                     is_changed |= arriving != data
                     sizes[direction] += len(data)
                     ends[1 - direction].receive(arriving)
-    except (ProtocolError, PeerRefused, AuthenticationFailed):
+    except ProtocolError, PeerRefused, AuthenticationFailed:
         is_noticed = True
     for end in ends:
         assert end.received == _SENT[: len(end.received)], f"received {end.received}"

@@ -97,7 +97,7 @@ def socks5_proxy(data: bytes) -> None:
             connecting = socks5.connect_through(_Proxy(answer), name, 5, username=user, password=name)  # type: ignore[arg-type]
             try:
                 connecting.send(None)
-            except (StopIteration, socks5.ProxyRefused):
+            except StopIteration, socks5.ProxyRefused:
                 pass
     finally:
         socks5._send, socks5._receive = sending, receiving

@@ -6,19 +6,16 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from covey.messaging.socket import Socket
 
 __all__ = ["TIMEOUT", "connected", "delay_until_next_iteration", "soon"]
 
 TIMEOUT = 60
-T = TypeVar("T")
-S = TypeVar("S", bound=Socket)
-R = TypeVar("R", bound=Socket)
 
 
-async def soon(what: Awaitable[T]) -> T:
+async def soon[T](what: Awaitable[T]) -> T:
     """Await with a timeout."""
     async with asyncio.timeout(TIMEOUT):
         return await what
@@ -30,7 +27,7 @@ def delay_until_next_iteration(socket: Socket) -> None:
 
 
 @asynccontextmanager
-async def connected(
+async def connected[S: Socket, R: Socket](
     binder: S, *connecters: R, endpoint: str = "tcp://127.0.0.1:*"
 ) -> AsyncIterator[tuple[Any, ...]]:
     """Bind one socket, connect the others and wait until all are connected; close them at the end."""

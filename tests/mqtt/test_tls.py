@@ -18,8 +18,6 @@ from covey.mqtt.tls import client_context, fingerprint, own_certificate, server_
 from covey.mqtt.tls_layer import TlsLayer
 from tests.waiting import until
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory):

@@ -10,7 +10,7 @@ import pytest
 
 from tests.conftest import missing
 
-pytestmark = [pytest.mark.needs("zmq"), pytest.mark.lowest_versions]
+pytestmark = pytest.mark.needs("zmq")
 
 _START = "import covey.pyzmq; covey.pyzmq.install()\nimport threading, time, os, zmq\n"
 
@@ -319,7 +319,6 @@ context.destroy()
     assert _run(program) == "interrupted"
 
 
-@pytest.mark.not_for_lowest_versions
 def test_a_long_stream_arrives_complete_even_if_its_sender_closes_immediately() -> None:
     program = """
 context = zmq.Context()

@@ -11,8 +11,6 @@ import covey
 from covey.errors import InvalidValue
 from tests.recording.messages import message, write
 
-pytestmark = pytest.mark.lowest_versions
-
 BY_ROS = """rosbag2_bagfile_information:
   version: 9
   storage_identifier: mcap

@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 from covey.mesh.values.codec import Encoding, encode_value
 from covey.recording.formats import RAW, pack, schema_of, unpack
 
-pytestmark = pytest.mark.lowest_versions
-
 leaves = st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text() | st.binary()
 values = st.recursive(
     leaves,

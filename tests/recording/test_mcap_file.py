@@ -26,8 +26,6 @@ from tests.recording.messages import message
 from tests.recording.snapshots import chunks, small_limits, take_snapshots
 from tests.tools.cli import covey_environment
 
-pytestmark = pytest.mark.lowest_versions
-
 _WRITE_FOR_EVER = """
 import os, sys
 from covey.recording.chunks import Channels, ChunkBuilder
@@ -103,7 +101,6 @@ def test_all_readers_find_each_message_once_after_every_system_call(tmp_path: Pa
 
 
 @pytest.mark.integration
-@pytest.mark.not_for_lowest_versions
 def test_covey_finds_each_message_once_after_an_interrupted_write(tmp_path: Path) -> None:
     for before, after in pairwise(take_snapshots(tmp_path / "run.mcap")):
         for cut in range(after.written.start, after.written.stop, max(1, len(after.written) // 9)):
@@ -112,7 +109,6 @@ def test_covey_finds_each_message_once_after_an_interrupted_write(tmp_path: Path
 
 
 @pytest.mark.integration
-@pytest.mark.not_for_lowest_versions
 def test_a_file_is_valid_whichever_write_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def write_or_fail(descriptor, parts, position):
         if next(calls) != failing:
@@ -147,7 +143,6 @@ def test_a_file_is_valid_whichever_write_fails(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.integration
-@pytest.mark.not_for_lowest_versions
 def test_a_file_is_complete_after_each_chunk(tmp_path: Path) -> None:
     path, rng, number = tmp_path / "run.mcap", random.Random(1), 0
     channels = Channels()
@@ -173,7 +168,6 @@ def test_a_file_is_complete_after_each_chunk(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("at_once", "size"), [(1, 9), (100, 50_000)])
-@pytest.mark.not_for_lowest_versions
 def test_a_killed_process_leaves_every_acknowledged_message(tmp_path: Path, at_once: int, size: int) -> None:
     rng = random.Random(at_once)
     for attempt in range(3):

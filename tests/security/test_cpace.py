@@ -12,8 +12,6 @@ from covey.security import cpace
 from covey.security.cpace import CodeExchange
 from covey.security.sodium import shared_secret
 
-pytestmark = pytest.mark.lowest_versions
-
 CHANNEL = b"\x0bA_initiator\x0bB_responder"
 SESSION = bytes.fromhex("7e4b4791d6a8ef019b936c79fb7f2c57")
 SECRET_A = bytes.fromhex("21b4f4bd9e64ed355c3eb676a28ebedaf6d8f17bdc365995b319097153044080")

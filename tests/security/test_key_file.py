@@ -19,8 +19,6 @@ from tests.conftest import missing
 from tests.lan.isolation import is_in_user_namespace
 from tests.marks import not_on_windows
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @not_on_windows("Windows has no permission bits")
 def test_a_secret_that_others_can_replace_is_reported(

@@ -13,8 +13,6 @@ from covey.security.mesh_trust import MeshTrust
 from covey.security.secret import Secret
 from tests.security.helpers import are_ready, run_handshake
 
-pytestmark = pytest.mark.lowest_versions
-
 SECRET = Secret.generate()
 DEALER = {"Socket-Type": b"DEALER", "Identity": b"\x01" + bytes(16)}
 ROUTER = {"Socket-Type": b"ROUTER"}

@@ -8,8 +8,6 @@ from covey.errors import KeyFileError, OptionError
 from covey.security.passphrase import first_line, read_passphrase
 from tests.marks import not_on_windows
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @pytest.mark.parametrize("text", ["correct horse", "correct horse\n", "correct horse\r\nbattery\n"])
 def test_the_first_line_of_a_file_is_the_passphrase(text: str, tmp_path: Path) -> None:

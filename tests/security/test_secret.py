@@ -15,8 +15,6 @@ from covey.security.secret import KeysInUse, Secret, Successor
 from covey.security.sodium import AeadKey
 from tests.marks import not_on_windows, not_under_wine
 
-pytestmark = pytest.mark.lowest_versions
-
 FIXED = Secret(bytes(range(32)))
 DERIVED = "9829074a4b83c2c4cbce85bc52b9ec671a35aaaa880aa83ed0b6b7d587bb7239"
 LINE = "covey-secret-1 " + bytes(range(32)).hex()

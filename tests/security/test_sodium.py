@@ -8,8 +8,6 @@ from nacl import bindings
 from covey.security import sodium
 from covey.security.sodium import AeadKey, new_key_pair, public_key_of, signing_pair_of
 
-pytestmark = pytest.mark.lowest_versions
-
 KEY, NONCE = bytes(range(32)), bytes(range(24))
 
 

@@ -17,8 +17,6 @@ from covey.system.interface_record import Flag, Interface
 from tests.conftest import LanFactory
 from tests.marks import linux_only
 
-pytestmark = pytest.mark.lowest_versions
-
 
 def query_ioctls():
     from covey.system import linux_interfaces

@@ -280,7 +280,7 @@ def _session_members(session: int) -> Iterator[int]:
             continue
         try:
             fields = (entry / "stat").read_text().rpartition(")")[2].split()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         if int(fields[3]) == session:
             yield int(entry.name)

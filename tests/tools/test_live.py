@@ -13,8 +13,6 @@ from covey.tools.commands.agent import Machine
 from covey.tools.live import AgentView, print_peers, report_live
 from tests.tools.fakes import FakeNode, peer
 
-pytestmark = pytest.mark.lowest_versions
-
 NOW = 1_700_000_003.25
 MANY = [peer(f"thermo-{number:02}", number) for number in range(60)]
 DOWN, UP, END = "\x1b[B", "\x1b[A", "\x1b[F"

@@ -14,8 +14,6 @@ from covey.errors import InterfaceError, OptionError, ResourceError
 from covey.tools import main
 from tests.tools.cli import covey_command, covey_environment, run_covey
 
-pytestmark = pytest.mark.lowest_versions
-
 
 def let_secret_raise(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
     @click.command()

@@ -10,8 +10,6 @@ from covey.mesh.trust.choice import TrustOptions
 from covey.tools.options import MeshOptions, mesh_options
 from covey.tools.passphrases import Passphrases
 
-pytestmark = pytest.mark.lowest_versions
-
 
 def options_of(*arguments: str) -> MeshOptions:
     given: list[MeshOptions] = []

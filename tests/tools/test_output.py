@@ -24,8 +24,6 @@ from covey.tools.output import (
 )
 from tests.marks import not_on_windows
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @given(st.binary(max_size=64))
 def test_any_payload_is_one_printable_line(data: bytes) -> None:
@@ -151,7 +149,7 @@ async def test_an_interrupted_command_does_not_wait_for_its_reader(monkeypatch: 
 
 
 @pytest.mark.parametrize("is_loop_closed", [False, True])
-@not_on_windows("before Python 3.12, a pipe cannot be made non-blocking there")
+@not_on_windows("it relies on how POSIX fails a write to a closed pipe")
 def test_a_write_that_fails_after_the_writer_has_closed_is_ignored(monkeypatch, is_loop_closed):
     reading, writing = os.pipe()
     # The pipe starts full, so that the blocked write fails instead of returning a partial count.

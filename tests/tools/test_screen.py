@@ -15,8 +15,6 @@ from covey.tools.output import on_terminal
 from tests.lan.host import environment
 from tests.waiting import event_of
 
-pytestmark = pytest.mark.lowest_versions
-
 TAKES_THE_SCREEN, GIVES_IT_BACK = b"\x1b[?1049h", b"\x1b[?1049l"
 
 

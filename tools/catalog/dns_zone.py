@@ -287,7 +287,7 @@ class Zone:
     def _reverse(self, question: _Question) -> Result:
         try:
             address = host_address(dns.reversename.to_address(question.name))
-        except (dns.exception.DNSException, ValueError):
+        except dns.exception.DNSException, ValueError:
             return Result(rcode.REFUSED)
         machines = self._catalog.index.named("")
         names = sorted({machine.machine for machine in machines if address in machine.addresses})

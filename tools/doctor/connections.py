@@ -94,7 +94,7 @@ async def connect_both_ways(
             writer.write(own.to_bytes(2, "big"))
             async with timers.timeout(2 * TIMEOUT):
                 return "connected", (await reader.read(_MAX_RESULT)).decode("ascii", "replace")
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return "connected", ""
         finally:
             writer.close()
@@ -112,7 +112,7 @@ async def _connect_back(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
         outcome = await try_tcp(host.partition("%")[0] + zone, port)
         writer.write(outcome.encode())
         await writer.drain()
-    except (OSError, EOFError, TimeoutError):
+    except OSError, EOFError, TimeoutError:
         return
     finally:
         writer.close()

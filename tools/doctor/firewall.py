@@ -172,7 +172,7 @@ def _read_sysctl(name: str, *defaults: int) -> tuple[int, ...]:
     """Return the numbers in a sysctl setting."""
     try:
         return tuple(map(int, (_KERNEL / name).read_text().split()))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return defaults
 
 

@@ -159,7 +159,7 @@ async def examine_multicast(request: Request, interface: Interface, target: str)
 def _max_receive_buffer() -> int:
     try:
         return int(Path("/proc/sys/net/core/rmem_max").read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

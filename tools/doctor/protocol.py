@@ -43,7 +43,7 @@ def decode(text: bytes) -> dict[str, Any]:
     """Decode a request or reply. Raises ProtocolError if it is not a JSON object."""
     try:
         message = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ProtocolError("doctor: the message is not JSON") from None
     if not isinstance(message, dict):
         raise ProtocolError("doctor: the message is not a JSON object")
@@ -63,7 +63,7 @@ def uuids_in(message: dict[str, Any]) -> list[UUID]:
         raise ProtocolError("doctor: a short list of uuids is expected")
     try:
         return [UUID(text) for text in found]
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         raise ProtocolError("doctor: the message has an invalid uuid") from None
 
 

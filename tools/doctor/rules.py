@@ -221,7 +221,7 @@ def _matches_compound(value: _Value, right: Mapping[str, Any], sets: Mapping[str
         if isinstance(value, int):
             return bool(first <= value <= last)
         return int(ip_address(first)) <= int(ip_address(value)) <= int(ip_address(last))
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return None
 
 
@@ -299,7 +299,7 @@ def _read(ruleset: str) -> dict[tuple[str, str], _Table]:
     """Return the tables by family and name."""
     try:
         rows = [row for row in json.loads(ruleset)["nftables"] if isinstance(row, dict)]
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return {}
     tables: dict[tuple[str, str], _Table] = {}
     entries = [item for row in rows for item in row.items()]

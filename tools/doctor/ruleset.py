@@ -215,6 +215,6 @@ def run(program: str, *words: str) -> str | None:
         return None
     try:
         done = subprocess.run([path, *words], capture_output=True, text=True, timeout=_TIMEOUT)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return done.stdout if done.returncode == 0 else None

@@ -91,7 +91,7 @@ def _sums_by_pieces(data: bytes | memoryview, size: int, count: int) -> list[int
     numbers = list(map(int.from_bytes, pieces, repeat(_LITTLE)))
     sums: Iterable[int] = numbers[::per_payload]
     for piece in range(1, per_payload):
-        sums = map(add, sums, numbers[piece::per_payload])
+        sums = map(add, sums, numbers[piece::per_payload], strict=False)
     return [((number >> _FOLD) + (number & _LOW)) % _MODULUS for number in sums]
 
 

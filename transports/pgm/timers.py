@@ -5,12 +5,10 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Callable, Hashable, Iterator
-from typing import Final, Generic, TypeVar
-
-_Key = TypeVar("_Key", bound=Hashable)
+from typing import Final
 
 
-class Timers(Generic[_Key]):
+class Timers[Key: Hashable]:
     """One deadline per key; keys with the same deadline fire in key order.
 
     Deadlines are postponed far more often than they expire, so postponing one only updates a dict. The heap is
@@ -18,13 +16,13 @@ class Timers(Generic[_Key]):
     """
 
     def __init__(self) -> None:
-        self._deadlines: dict[_Key, float] = {}
-        self._heap: list[tuple[float, _Key]] = []
+        self._deadlines: dict[Key, float] = {}
+        self._heap: list[tuple[float, Key]] = []
 
     def __len__(self) -> int:
         return len(self._deadlines)
 
-    def set(self, key: _Key, deadline: float) -> None:
+    def set(self, key: Key, deadline: float) -> None:
         """Set the deadline of `key`."""
         before = self._deadlines.get(key)
         self._deadlines[key] = deadline
@@ -34,7 +32,7 @@ class Timers(Generic[_Key]):
                 self._heap = [(when, key) for key, when in self._deadlines.items()]
                 heapq.heapify(self._heap)
 
-    def cancel(self, key: _Key) -> None:
+    def cancel(self, key: Key) -> None:
         """Remove `key`, if it exists."""
         self._deadlines.pop(key, None)
         if not self._deadlines:
@@ -54,7 +52,7 @@ class Timers(Generic[_Key]):
                 heapq.heappush(heap, (current, key))
         return None
 
-    def due(self, now: float) -> Iterator[_Key]:
+    def due(self, now: float) -> Iterator[Key]:
         """Remove and yield the keys that are due, earliest first."""
         while (when := self.next()) is not None and when <= now:
             key = heapq.heappop(self._heap)[1]

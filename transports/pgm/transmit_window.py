@@ -148,7 +148,7 @@ class DataBuilder:
         gsi = repeat(self._gsi)
         sizes = repeat(size)
         edges = repeat(edge)
-        heads = map(_PACKET.pack, prefix, checksums, gsi, sizes, wires, edges, offsets)
+        heads = map(_PACKET.pack, prefix, checksums, gsi, sizes, wires, edges, offsets, strict=False)
         return chain.from_iterable(zip(heads, _splitter(capacity, count).unpack_from(data), strict=True))
 
     def _build_short(self, payload: Buffer, offset: int, sequence: int, edge: bytes) -> tuple[bytes, Buffer]:

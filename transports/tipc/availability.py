@@ -58,7 +58,7 @@ def _ioctl(request: int, argument: bytes) -> bytes:
     try:
         with open_socket(socket.SOCK_RDM) as sock:
             return fcntl.ioctl(sock, request, argument)
-    except (OSError, ResourceError):
+    except OSError, ResourceError:
         return b""
 
 
@@ -149,7 +149,7 @@ def probe() -> Availability:
             bearers=tuple(bearers),
             links=tuple(links),
         )
-    except (OSError, ProtocolError, KeyError):  # Sockets work even if this kernel's netlink differs.
+    except OSError, ProtocolError, KeyError:  # Sockets work even if this kernel's netlink differs.
         return Availability(available=True, module_installed=True, node=node)
 
 

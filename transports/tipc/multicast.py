@@ -183,7 +183,7 @@ class TipcGroupLink(BaseGroupLink):
                 self._socket.send(datagram)
             else:
                 self._socket.sendto(datagram, self._address.to_tuple())
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return False
         except OSError as error:
             if error.errno != errno.EHOSTUNREACH:
@@ -260,7 +260,7 @@ class TipcGroupLink(BaseGroupLink):
                 return
             try:
                 size, _, flags, sender = self._socket.recvmsg_into([view])
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError as error:
                 _log.warning("tipc: %s: cannot read: %s", self.address, error)

@@ -170,7 +170,7 @@ class TopologyClient:
                 return
             try:
                 packet = self._socket.recv(EVENT_SIZE + 1)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError as error:
                 self._fail(error)

@@ -55,5 +55,5 @@ class TipcTransport:
         """Return `<zone.cluster.node:port>`."""
         try:
             return str(from_tuple(sock.getpeername())).removeprefix("tipc://")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""

@@ -209,7 +209,7 @@ class UdpDgramLink(UdpReader):
                 path = self._receiver
             try:
                 path.sockets[0].sendto(body, socket_address(host, port))  # type: ignore[arg-type]
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 path.when_writable(lambda: self._owner.link_drained(self))
                 return
             except OSError:

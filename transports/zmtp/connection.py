@@ -110,7 +110,7 @@ class ConnectionState(enum.Enum):
 _TRAFFIC = ConnectionState.TRAFFIC
 _UNSEALED = Sealing.NONE
 _SEALED_STREAM = Sealing.STREAM
-"""Aliases for the hot path: in Python 3.11, looking up an enum member costs as much as a function call."""
+"""Aliases for the hot path, because a global is found faster than an enum member."""
 
 
 class Connection:
@@ -229,7 +229,7 @@ class Connection:
                 self._stream.start(now)
             elif len(self._early) > self._mechanism.max_early_bytes:
                 raise HandshakeFailed("the peer sent too much before it was accepted")
-        except (AuthenticationFailed, PeerRefused, HandshakeFailed):
+        except AuthenticationFailed, PeerRefused, HandshakeFailed:
             self.state = ConnectionState.CLOSED
             raise
         except ProtocolError as error:

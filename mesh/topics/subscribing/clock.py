@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 
-from covey.system.precise_clock import precise_time_ns
 from covey.system.suspend_clock import ClockSteps
 
 from ..wire import MAX_TIME
@@ -31,7 +30,7 @@ class PublisherClock:
         shift_before = self.shift
         # If the thread is preempted between reading the two clocks, the time is too early for the counter. Take the
         # best of three attempts.
-        readings = [(precise_time_ns(), time.perf_counter()) for _ in range(3)]
+        readings = [(time.time_ns(), time.perf_counter()) for _ in range(3)]
         our_time, counter = max(readings, key=lambda reading: reading[0] - int(1e9 * reading[1]))
         # Our clock may have been set between the readings, in either direction. The larger shift gives the earlier,
         # safe time.

@@ -86,5 +86,5 @@ def _is_member(user: int, group: int) -> bool:
 
     try:
         return pwd.getpwuid(user).pw_name in grp.getgrgid(group).gr_mem
-    except (KeyError, OverflowError):
+    except KeyError, OverflowError:
         return False

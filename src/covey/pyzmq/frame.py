@@ -41,7 +41,7 @@ class _ContentRef:
 class Frame(bytearray):
     """One frame of a message.
 
-    It is a `bytearray`, since before Python 3.12 only classes written in C can provide the buffer protocol.
+    It is a `bytearray`, so that it provides the buffer protocol without a call into Python.
 
     Attributes:
         more: whether more frames of the same message follow.

@@ -202,7 +202,7 @@ def _async_senders(sock: Any, owner: _Owner) -> dict[str, Any]:
         try:
             loop = get_running_loop()
             core.send_frames(frames, _DONTWAIT, is_async=True)
-        except (CoveyError, ZMQError, RuntimeError):
+        except CoveyError, ZMQError, RuntimeError:
             return False
         if batch:
             loop.call_soon(core.send_batches)

@@ -32,7 +32,7 @@ def check_duration(
         return
     try:
         number = seconds + 0.0  # type: ignore[operator]  # It has to be added to a clock, which a Decimal cannot be.
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         number = nan
     is_valid = at_least <= number <= at_most and (above is None or number > above)
     if is_valid and not (is_finite and abs(number) == inf):

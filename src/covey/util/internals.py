@@ -15,11 +15,9 @@ import sys
 from collections.abc import Callable
 from contextvars import Context
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from covey.util.native import is_patched, native
-
-T = TypeVar("T")
 
 # -- asyncio
 
@@ -34,7 +32,7 @@ staggered_race: Final = asyncio.staggered.staggered_race
 
 
 def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
-    """Let a running task stop being the current one. From Python 3.14, no other loop can run in its thread before."""
+    """Let a running task stop being the current one. Until then, no other loop can run in its thread."""
     asyncio.tasks._leave_task(loop, task)
 
 
@@ -131,7 +129,7 @@ def holds_logging_lock() -> bool:
     return logging._lock._is_owned()  # type: ignore[attr-defined, no-any-return]
 
 
-def call_without_logging_lock(function: Callable[..., T], *arguments: Any) -> T:
+def call_without_logging_lock[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call a function with the lock of the logging module released, if this thread holds it.
 
     `logging.config` holds that lock while it creates and closes handlers, and loggers need it in every thread. So a
@@ -159,9 +157,7 @@ def innermost_frames() -> dict[int, FrameType]:
 
 def handled_exception(thread: int) -> object:
     """Return the exception that another thread is handling, or None."""
-    handled: object = sys._current_exceptions().get(thread)
-    # Python 3.11 returns a tuple like `sys.exc_info`.
-    return handled[1] if isinstance(handled, tuple) else handled
+    return sys._current_exceptions().get(thread)
 
 
 def assigned_variable(frame: FrameType) -> str | None:
@@ -175,7 +171,7 @@ def assigned_variable(frame: FrameType) -> str | None:
 # -- multiprocessing
 
 
-def call_at_end_of_child(owner: T, function: Callable[[T], object]) -> None:
+def call_at_end_of_child[T](owner: T, function: Callable[[T], object]) -> None:
     """Call `function(owner)` when this process ends, if it is a child of `multiprocessing`, which skips `atexit`."""
     util = sys.modules.get("multiprocessing.util")
     if util is None:

@@ -35,7 +35,7 @@ FastPath = Literal[
 ]
 
 
-def asynchronous(target: T) -> T:
+def asynchronous[T](target: T) -> T:
     """Mark a public function or class that needs the event loop. Subclasses inherit the mark."""
     return _mark(target, "_needs_loop", value=True)
 
@@ -50,7 +50,7 @@ def fast_path(value: FastPath) -> Callable[[T], T]:
     return lambda method: _mark(method, "_fast_path", value)
 
 
-def built_in(target: T) -> T:
+def built_in[T](target: T) -> T:
     """Mark covey's own authenticators and service handlers, which may run under the loop's lock.
 
     The security classes that take an authenticator have the mark too. Subclasses do not inherit it, as they may be the
@@ -80,6 +80,6 @@ def fast_path_of(method: object) -> FastPath | None:
     return getattr(method, "_fast_path", None)
 
 
-def _mark(target: T, name: str, value: Any) -> T:
+def _mark[T](target: T, name: str, value: Any) -> T:
     setattr(target, name, value)
     return target

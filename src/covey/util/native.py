@@ -13,12 +13,10 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from covey.errors import StateError
 
-P = ParamSpec("P")
-T = TypeVar("T")
 POLLIN: Final = 1
 POLLPRI: Final = 2
 POLLOUT: Final = 4
@@ -58,7 +56,7 @@ def start_thread(target: Callable[[], object], name: str, *, daemon: bool = True
         threading.Thread(target=target, name=name, daemon=daemon).start()
 
 
-async def to_thread(function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
+async def to_thread[**P, T](function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
     """Like `asyncio.to_thread`, but in a thread of its own. A program's exit waits for that thread.
 
     The loop's executor belongs to the program. Its queue may be minutes long, and it accepts no work once the main
@@ -82,7 +80,7 @@ def in_thread(
     return future
 
 
-def fulfil(future: asyncio.Future[T], function: Callable[[], T]) -> None:
+def fulfil[T](future: asyncio.Future[T], function: Callable[[], T]) -> None:
     """Call a function, and pass its outcome to a future. Any thread may call this."""
     try:
         resolve = partial(future.set_result, function())

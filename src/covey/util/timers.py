@@ -143,22 +143,12 @@ class _Timeout:
         if asyncio.current_task() is None:
             # A timeout cancels its task, and `covey.blocking` gives a quick call one only when it first yields.
             await asyncio.sleep(0)
-        await self._limit.__aenter__()
-        self._earlier_cancellations = _cancellations()
-        return self._limit
+        return await self._limit.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._limit.__aexit__(kind, error, trace)
-        is_own_cancellation = self._limit.expired() and _cancellations() <= self._earlier_cancellations
-        if kind is asyncio.CancelledError and is_own_cancellation:
-            raise TimeoutError from error
-
-
-def _cancellations() -> int:
-    task = asyncio.current_task()
-    return 0 if task is None else task.cancelling()
 
 
 def _time_after(seconds: float | None) -> float | None:
@@ -166,10 +156,7 @@ def _time_after(seconds: float | None) -> float | None:
 
 
 def timeout(seconds: float | None) -> AbstractAsyncContextManager[asyncio.Timeout, None]:
-    """Like `asyncio.timeout`, but it also raises TimeoutError during the cleanup of a cancelled task.
-
-    Before Python 3.11.3, and so on Debian 12, asyncio's raises CancelledError there, which skips the remaining cleanup.
-    """
+    """Like `asyncio.timeout`, but it also works in a call of `covey.blocking` that has no task yet."""
     return _Timeout(_time_after(seconds))
 
 

@@ -17,11 +17,10 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from .logs import get_logger
 
-T = TypeVar("T")
 _log = get_logger(__name__)
 _LOG_INTERVAL = 60.0
 """Minimum interval in seconds between log entries about errors of the same type and location."""
@@ -136,7 +135,7 @@ async def stop_task(task: asyncio.Task[Any]) -> None:
         note(task.get_name(), error)
 
 
-async def run_until_one_ends(*coroutines: Coroutine[Any, Any, T]) -> T:
+async def run_until_one_ends[T](*coroutines: Coroutine[Any, Any, T]) -> T:
     """Run coroutines concurrently until one of them ends; then cancel the others, and return its result.
 
     Use this instead of a `TaskGroup` where the caller retries after an error. A group that is cancelled while one of

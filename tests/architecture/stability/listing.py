@@ -127,7 +127,7 @@ def _literal(default: object) -> object:
         default = default.value
     try:
         return ast.literal_eval(repr(default))
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return ...
 
 

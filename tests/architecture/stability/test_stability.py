@@ -43,7 +43,7 @@ def test_programs_find_every_name_with_its_arguments_and_defaults() -> None:
     for name, promised in PROMISED["names"].items():
         try:
             now = listing.signature(listing.find(name))
-        except (AttributeError, ImportError):
+        except AttributeError, ImportError:
             broken.append(f"{name} is gone")
         else:
             broken += [f"{name}: {why}" for why in listing.differences(promised, now)]

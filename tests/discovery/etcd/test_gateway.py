@@ -12,8 +12,6 @@ from covey.discovery.etcd.wire import AUTHENTICATE, KEEPALIVE, decode_ttl
 from covey.errors import UsageError
 from covey.util import timeouts
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @pytest.mark.parametrize(
     ("written", "url"),

@@ -7,7 +7,6 @@ import base64
 import json
 import logging
 import socket
-import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
 from functools import partial
@@ -366,17 +365,7 @@ async def test_tls_authenticates_the_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.interop
-async def test_an_authority_that_etcd_accepts_is_accepted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    make_context = ssl.create_default_context
-
-    def strict(*args: Any, **options: Any) -> ssl.SSLContext:
-        context = make_context(*args, **options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT  # as Python 3.13 does
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", strict)
+async def test_an_authority_that_etcd_accepts_is_accepted(tmp_path: Path) -> None:
     files = make_certificates(tmp_path, "127.0.0.1", is_plain=True)
     async with EtcdServer(tmp_path, tls=files) as server:
         gateway = Gateway(EtcdStore((server.url,), ca_file=str(files.ca)), server.url)

@@ -1,8 +1,4 @@
-import pytest
-
 from covey.discovery.mdns.host_name import host_name_for, identify_machine
-
-pytestmark = pytest.mark.lowest_versions
 
 
 def test_each_service_of_each_machine_has_a_host_name_of_its_own(monkeypatch):

@@ -5,8 +5,6 @@ import pytest
 from covey.discovery.mdns.service import Service, browsed_type, full_type, short_name, short_type
 from covey.errors import OptionError
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @pytest.mark.parametrize("written", ["_http._tcp", "_http._tcp.", "_http._tcp.local", "_http._tcp.local."])
 def test_service_types_accept_the_usual_notations(written: str) -> None:

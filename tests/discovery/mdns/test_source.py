@@ -20,8 +20,6 @@ from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from tests.discovery.sighting_log import SightingLog
 
-pytestmark = pytest.mark.lowest_versions
-
 KEY = bytes(range(32))
 
 

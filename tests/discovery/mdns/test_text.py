@@ -14,8 +14,6 @@ from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from tests.properties import max_examples
 
-pytestmark = pytest.mark.lowest_versions
-
 NODE = UUID("00112233445566778899aabbccddeeff")
 KEY = bytes(range(32))
 OPEN, SEALED = Announcement(NODE, 4000), Announcement(NODE, 4000, KEY)

@@ -14,8 +14,6 @@ from covey.discovery.mdns import advertise
 from covey.discovery.mdns.zone import Zone, names_for
 from covey.errors import ResourceError
 
-pytestmark = pytest.mark.lowest_versions
-
 
 def test_names_are_numbered_and_stay_short_enough() -> None:
     assert list(islice(names_for("Kitchen"), 3)) == ["Kitchen", "Kitchen-2", "Kitchen-3"]

@@ -271,5 +271,5 @@ async def check(layout, reachable):
     try:
         await until(has_right_records, interval=0.5)
         await until(finds_the_same, interval=0.5)
-    except (AssertionError, TimeoutError):
+    except AssertionError, TimeoutError:
         pytest.fail(f"with {reachable}, these work: {working}; but the catalog says {wrong}")

@@ -256,7 +256,7 @@ def generate(seed, *, masks=False):
     """Return a model, or None if this version of pydantic refuses what the seed gives."""
     try:
         return Generator(seed, masks=masks).record(2, "model")[1]
-    except (pydantic.ValidationError, pydantic.PydanticUserError, TypeError):
+    except pydantic.ValidationError, pydantic.PydanticUserError, TypeError:
         return None
 
 
@@ -264,5 +264,5 @@ def survives_json(model):
     """Return whether a model is equal after pydantic's own round trip."""
     try:
         return type(model).model_validate_json(model.model_dump_json(by_alias=True)) == model
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False

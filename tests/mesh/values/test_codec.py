@@ -17,8 +17,6 @@ from numpy.typing import NDArray
 from covey.errors import InvalidValue
 from covey.mesh.values.codec import Encoding, decode_value, encode_value
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @dataclasses.dataclass
 class Pose:
@@ -225,7 +223,6 @@ def test_arrays_of_equal_size_keep_their_own_shapes_and_elements() -> None:
 @pytest.mark.needs("ml_dtypes")
 @pytest.mark.xdist_group("ml_dtypes")  # Each worker would spend a second on the import.
 @pytest.mark.parametrize("name", ["bfloat16", "float8_e5m2", "int4"])
-@pytest.mark.not_for_lowest_versions
 def test_an_array_of_a_type_that_numpy_lacks_is_refused(name):
     import ml_dtypes
 

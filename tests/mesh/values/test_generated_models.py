@@ -1,4 +1,4 @@
-"""pydantic's own JSON round trip is the oracle for generated models. `.ci/run full` also tries older versions."""
+"""pydantic's own JSON round trip is the oracle for generated models. `.ci/run full` also tries an older pydantic."""
 
 import base64
 

@@ -15,8 +15,6 @@ from covey.mesh.values import arrays, json_values
 from covey.mesh.values.codec import Encoding, decode_value, encode_value
 from covey.mesh.values.json_values import to_builtins, to_json, to_payload, value_payload
 
-pytestmark = pytest.mark.lowest_versions
-
 VALUES = [
     ({"steps": 3}, {"steps": 3}),
     (None, None),

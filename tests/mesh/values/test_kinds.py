@@ -23,12 +23,12 @@ class Needs:
 
 @dataclasses.dataclass
 class Unresolved:
-    inner: "Missing"  # noqa: F821
+    inner: Missing  # noqa: F821
 
 
 @dataclasses.dataclass
 class Tree:
-    children: "list[Tree]"
+    children: list[Tree]
     cache: Plain = dataclasses.field(default_factory=Plain)
     parent: Plain | None = None
 

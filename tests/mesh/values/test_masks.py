@@ -394,7 +394,7 @@ def test_a_refusal_names_the_field_at_any_depth():
 
     class Task(pydantic.BaseModel):
         end: in_json(datetime.datetime, for_display) | None = None
-        steps: list["Task"] = []
+        steps: list[Task] = []
 
     with pytest.raises(TypeError, match=r"^Task\.steps\.end "):
         encode_value(Task(steps=[Task(steps=[Task(steps=[Task(end=EXACT)])])]))

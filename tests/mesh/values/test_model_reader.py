@@ -263,7 +263,7 @@ def test_a_recursive_union_is_walked_once():
 
     class Plus(pydantic.BaseModel):
         kind: Literal["+"]
-        operand: "Annotated[Plus | Minus, pydantic.Field(discriminator='kind')] | None" = pydantic.Field(
+        operand: Annotated[Plus | Minus, pydantic.Field(discriminator="kind")] | None = pydantic.Field(
             alias="Of"
         )
 
@@ -292,8 +292,9 @@ def test_an_error_lists_its_problems_in_one_line():
 
 
 def test_an_alias_is_read_like_its_value():
+    from typing import TypeAliasType
+
     import pydantic
-    from typing_extensions import TypeAliasType
 
     class Opened(pydantic.BaseModel):
         by: str

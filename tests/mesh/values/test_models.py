@@ -416,7 +416,7 @@ def test_a_model_that_is_not_fully_defined_is_refused():
     import pydantic
 
     class Broken(pydantic.BaseModel):
-        inner: "Missing"  # noqa: F821
+        inner: Missing  # noqa: F821
 
     with pytest.raises(TypeError, match="Broken"):
         decoder(Broken)

@@ -1,12 +1,11 @@
 """JSON that was published as bytes or text, and aliases, as subscriptions and `value_as` read them."""
 
 from dataclasses import dataclass
-from typing import Annotated, TypeVar
+from typing import Annotated, TypeAliasType, TypeVar
 
 import msgspec
 import pytest
 from pydantic import BaseModel, Field
-from typing_extensions import TypeAliasType
 
 from covey.errors import InvalidValue
 from covey.mesh.values.codec import encode_value, parse_value, read_value

@@ -1,4 +1,4 @@
-"""The walks are the oracle for the shortcut. `.ci/run full` also tries older versions of pydantic."""
+"""The walks are the oracle for the shortcut. `.ci/run full` also tries an older pydantic."""
 
 import pytest
 

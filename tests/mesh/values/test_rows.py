@@ -41,7 +41,7 @@ def shop():
         due: datetime.date
         status: Status = Status.OPEN
         scan: bytes = b""
-        items: list["Item"] = Relationship(back_populates="invoice")
+        items: list[Item] = Relationship(back_populates="invoice")
 
     class Item(Base, table=True):
         id: int = Field(primary_key=True)
@@ -164,7 +164,7 @@ def test_a_table_class_in_a_model_is_validated(shop, caplog, is_sqlmodel):
 
     class Page(shop.Base if is_sqlmodel else pydantic.BaseModel):
         rows: list[shop.Invoice]
-        following: "Page | None" = None
+        following: Page | None = None
         _count: int = 0
 
         def model_post_init(self, context):

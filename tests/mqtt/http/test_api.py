@@ -28,8 +28,6 @@ from tests.conftest import missing
 from tests.tools.web.browser import Browser, running_chromium
 from tests.waiting import until
 
-pytestmark = pytest.mark.lowest_versions
-
 DASHBOARD = "https://dash.example.org"
 EXAMPLE = Path(__file__).parents[3] / "examples/live.html"
 UPGRADE = (

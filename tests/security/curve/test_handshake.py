@@ -24,8 +24,6 @@ from covey.security.mechanism import Mechanism, MechanismState, Sealing, Securit
 from tests.properties import max_examples
 from tests.security.helpers import REFUSALS, accept, are_ready, decide, drain, refuse, run_handshake
 
-pytestmark = pytest.mark.lowest_versions
-
 SERVER = CurveKeys.generate()
 CLIENT = CurveKeys.generate()
 DEALER = {"Socket-Type": b"DEALER", "Identity": b"ABC"}
@@ -296,14 +294,12 @@ def _with_vouch(said: object, *, signer: CurveKeys = CLIENT, match: str = "vouch
 
 
 @pytest.mark.integration
-@pytest.mark.not_for_lowest_versions
 def test_every_flipped_byte_of_every_command_ends_the_handshake() -> None:
     for step, length in enumerate(SIZES):
         for position in range(length):
             _tampered(step, lambda body, at=position: body[:at] + bytes((body[at] ^ 0x80,)) + body[at + 1 :])
 
 
-@pytest.mark.not_for_lowest_versions
 def test_every_truncation_and_an_extension_ends_the_handshake() -> None:
     for step, length in enumerate(SIZES):
         for cut in range(0, length, 3):

@@ -24,8 +24,6 @@ from covey.security.noise.security import NoiseClient, NoiseServer
 from tests.properties import max_examples
 from tests.security.helpers import REFUSALS, accept, are_ready, decide, drain, refuse, run_handshake
 
-pytestmark = pytest.mark.lowest_versions
-
 CLIENT = CurveKeys.generate()
 SERVER = CurveKeys.generate()
 PSK = bytes(range(32))
@@ -190,7 +188,6 @@ def test_the_prologue_binds_the_choice_even_behind_the_gate() -> None:
 
 @pytest.mark.integration
 @every_pattern
-@pytest.mark.not_for_lowest_versions
 def test_every_flipped_byte_of_every_command_ends_the_handshake(make: Make) -> None:
     for number in range(4):
         for position in range(len(step(make(), number))):
@@ -203,7 +200,6 @@ def test_every_flipped_byte_of_every_command_ends_the_handshake(make: Make) -> N
 
 @pytest.mark.integration
 @every_pattern
-@pytest.mark.not_for_lowest_versions
 def test_every_truncation_and_an_extension_ends_the_handshake(make: Make) -> None:
     for number in range(4):
         for cut in range(len(step(make(), number))):

@@ -95,7 +95,7 @@ class Requests:
             self._fail("values", f"{self._describe(request)} has the properties {dict(call.properties)}")
         try:
             yield request
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             request.was_cut_off = True
             self._note_cancellation(request, worker, started_at)
             raise

@@ -186,7 +186,7 @@ class Loop(BaseSelectorEventLoop):
                     try:
                         callback = handle.callback
                         handle.context.run(callback, *handle.arguments)
-                    except (SystemExit, KeyboardInterrupt):
+                    except SystemExit, KeyboardInterrupt:
                         raise
                     except BaseException as error:
                         message = f"Exception in callback {callback!r}"

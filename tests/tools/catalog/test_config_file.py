@@ -8,8 +8,6 @@ from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from covey.tools.catalog.config_file import ConfigError, parse_config
 
-pytestmark = pytest.mark.lowest_versions
-
 VALID = f"""\
 tags = [
     "room=Küche",

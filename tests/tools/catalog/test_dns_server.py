@@ -20,8 +20,6 @@ from tests.ports import free_port
 from tests.tools.catalog.fakes import FakeCatalog, instance
 from tests.waiting import until
 
-pytestmark = pytest.mark.lowest_versions
-
 QUERY = dns.message.make_query("db.lab.internal", "A")
 CATALOG = FakeCatalog(instance("db", "10.0.0.1", 5432))
 

@@ -17,7 +17,7 @@ from covey.security.trust.signing import Signer
 from tests.tools.cli import TIMEOUT, covey_command, covey_environment, run_covey
 from tests.waiting import blocking_until
 
-pytestmark = [pytest.mark.integration, pytest.mark.lowest_versions]
+pytestmark = pytest.mark.integration
 
 PASSPHRASE = "correct horse battery"
 

@@ -8,8 +8,6 @@ from msgspec.structs import replace
 from covey.tools.commands.peers import show
 from tests.tools.fakes import peer
 
-pytestmark = pytest.mark.lowest_versions
-
 
 def test_peers_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     show([peer("a", 1), peer("b", 2)], as_json=False)

@@ -17,8 +17,6 @@ from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # no
 from tests.marks import not_under_wine
 from tests.mesh.key_helpers import CertificateAuthority
 
-pytestmark = pytest.mark.lowest_versions
-
 # ruff: noqa: F811
 
 

@@ -7,8 +7,6 @@ from covey.tools.doctor.facts import Verdict
 from covey.tools.doctor.resolver import Setup, check_resolver, read_setup, resolver_lines
 from tests.ports import free_port
 
-pytestmark = pytest.mark.lowest_versions
-
 
 @pytest.mark.parametrize(
     ("system", "resolv_conf", "expected"),

@@ -25,8 +25,6 @@ from tests.tools.catalog.fakes import instance
 from tests.tools.cli import run_covey
 from tests.tools.fakes import FakeNode, peer
 
-pytestmark = pytest.mark.lowest_versions
-
 REFUSALS = {("handshake", "10.0.0.9", 'a "quoted"\nreason'): 3}
 
 

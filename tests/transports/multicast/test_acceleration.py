@@ -11,8 +11,6 @@ from covey.transports.transport import StreamOptions
 from tests.lan.host import environment
 from tests.transports.multicast.test_links import Owner
 
-pytestmark = pytest.mark.lowest_versions
-
 LOAD = """
 import os, signal, sys
 from covey.transports.multicast.acceleration import accelerate, load_numpy
