@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from annotationlib import Format
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from functools import partial
@@ -112,7 +113,9 @@ def _parameter_type(handler: Handler) -> Any:
     if hasattr(function, "__wrapped__"):
         # A decorator copies the annotations although it may convert the argument, so they cannot be trusted.
         return Any
-    parameter = next(iter(inspect.signature(handler).parameters.values()))
+    # The names in its other annotations may exist only for type checkers.
+    signature = inspect.signature(handler, annotation_format=Format.FORWARDREF)
+    parameter = next(iter(signature.parameters.values()))
     if parameter.annotation is parameter.empty:
         return Any
     annotated = SimpleNamespace(__annotations__={"call": parameter.annotation})

@@ -127,6 +127,13 @@ class Planner:
     def with_store(self, store: dict, call: Call): ...
 
 
+def with_deferred_annotations(parameter):
+    """Return a handler from a module without `from __future__ import annotations`, where `Unknown` is undefined."""
+    names = {"Call": Call, "Plan": Plan}
+    exec(compile(f"def handler(call: {parameter}) -> Unknown: ...", "", "exec", dont_inherit=True), names)
+    return names["handler"]
+
+
 def unpacking(function):
     @functools.wraps(function)
     def handler(call):
@@ -141,6 +148,7 @@ def unpacking(function):
         *map(
             annotated, [Plan, "Plan", "'Plan'", "Plan | None", Annotated[Plan, 1], list[Plan], bytes, Fields]
         ),
+        with_deferred_annotations("Plan"),
         Planner(),
         Planner().plan,
         functools.partial(Planner.plan, Planner()),
@@ -160,6 +168,7 @@ async def test_a_handler_that_expects_the_request_causes_a_warning(enter, caplog
         *map(annotated, [Call, Call[Plan], "covey.Call[Plan]", "Call | None", "Incoming", "not a type"]),
         *map(annotated, [Any, object, T, HasData]),
         functools.partial(Planner().with_store, {}),
+        *map(with_deferred_annotations, ["Call[Plan]", "Call[Unknown]", "Unknown[Plan]", "Plan | Unknown"]),
         unpacking(annotated(Plan)),
         lambda call: None,
         lambda: None,
