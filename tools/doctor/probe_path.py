@@ -39,6 +39,9 @@ _STEP_TIMEOUT = 3.0
 """Timeout for each step, in seconds."""
 _ECHO_TIMEOUT = 2.0
 """Timeout for an echo, in seconds."""
+_QUERY_TIMEOUT = 1.25
+"""Timeout for a query to a node, in seconds. A lost one is awaited twice, and must be given up well before the node
+closes its silent connection after 4 s, because that looks like an answer."""
 _QUEUEING_DELAY = 0.1
 """A small packet with a longer round trip, in seconds, was queued behind large ones."""
 _SMALL_SIZE = 64
@@ -149,7 +152,7 @@ async def _probe_node_mtu(facts: PathFacts, mtu: int, nodes: Iterable[NearbyNode
     if not any(map(_understands_queries, at_port)):
         return facts
     endpoint = f"tcp://{TcpAddress(facts.target, facts.node_port)}"
-    if not await loses_full_packets(endpoint, uuid4(), _ECHO_TIMEOUT):
+    if not await loses_full_packets(endpoint, uuid4(), _QUERY_TIMEOUT):
         return facts
     return replace(facts, large=ProbeResults(1, 0), large_size=mtu, max_working_size=0)
 
