@@ -5,7 +5,7 @@ import asyncio
 import re
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
@@ -129,6 +129,19 @@ async def test_the_uploader_succeeds_only_if_the_collector_has_every_line(world,
     error = await upload
     assert (error is None) == (fault not in ("restart", "death"))
     assert error or [*archive.values()] == [line for _, line in lines]
+
+
+@pytest.fixture(autouse=True)
+def close_databases(monkeypatch):
+    """Close the databases of simulated processes, as the end of a real process would."""
+    connect = sqlite3.connect
+    with ExitStack() as stack:
+        monkeypatch.setattr(
+            sqlite3,
+            "connect",
+            lambda *args, **options: stack.enter_context(closing(connect(*args, **options))),
+        )
+        yield
 
 
 class Office:
