@@ -14,6 +14,7 @@ from typing import Any
 
 from covey.util import timers
 from covey.util.internals import subprocess_transport
+from covey.util.shielding import shielded
 
 _KILL: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # On Windows, SIGTERM kills immediately.
 _NEW_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
@@ -39,7 +40,7 @@ async def start_detached(program: Sequence[str], **options: Any) -> Process:
         asyncio.create_subprocess_exec(program[0], *program[1:], **(options | DETACHED))
     )
     try:
-        return await asyncio.shield(starting)
+        return await shielded(starting)
     except asyncio.CancelledError:
         with suppress(OSError):
             await kill_group(await starting)

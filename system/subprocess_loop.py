@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from covey.util.native import in_thread
+from covey.util.shielding import shielded
 
 
 async def with_subprocesses[T](work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -41,7 +42,7 @@ async def _in_new_loop[T](
 
     running: asyncio.Future[T] = in_thread(asyncio.get_running_loop(), run)
     try:
-        return await asyncio.shield(running)
+        return await shielded(running)
     except asyncio.CancelledError:
         cancellation.cancel()
         await asyncio.gather(running, return_exceptions=True)

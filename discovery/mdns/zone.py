@@ -23,6 +23,7 @@ from covey.util.forked import import_between_forks
 from covey.util.logs import get_logger
 from covey.util.marks import asynchronous
 from covey.util.native import to_thread
+from covey.util.shielding import shielded
 from covey.util.unexpected import contained, stop_task
 
 from ..interfaces import as_pins, check_pins, current_interfaces, usable_interfaces
@@ -162,7 +163,7 @@ class Zone:
             if self._task is not None:
                 await stop_task(self._task)
         finally:
-            await asyncio.shield(self._close())
+            await shielded(self._close())
 
     async def _close(self) -> None:
         try:

@@ -21,6 +21,7 @@ from covey.system.descriptors import closing_on_error
 from covey.util import timers
 from covey.util.logs import get_logger
 from covey.util.native import to_thread
+from covey.util.shielding import shielded
 
 from ..protocol.filters import contains_wildcard
 from ..protocol.packets import varint
@@ -205,7 +206,7 @@ class BrokerClient:
         """
         opening = asyncio.ensure_future(to_thread(self._open))
         try:
-            await asyncio.shield(opening)
+            await shielded(opening)
             while True:
                 await self._handle_inbox()
         finally:

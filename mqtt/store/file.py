@@ -29,6 +29,7 @@ from covey.system.descriptors import closing_on_error
 from covey.system.entries import make_folders
 from covey.system.file_thread import FileThread
 from covey.util.logs import get_logger
+from covey.util.shielding import shielded
 from covey.util.timers import wait_event
 
 from ..exchange.restart import Stop
@@ -252,7 +253,7 @@ class BrokerFile:
                 check_at = time.monotonic() + _DELETION_CHECK_INTERVAL
                 # The thread cannot be cancelled, so `close` must be able to wait for it.
                 self._writing = asyncio.create_task(self._write(), name="write of the MQTT store")
-                await asyncio.shield(self._writing)
+                await shielded(self._writing)
 
     async def _wait_for_next_commit(self) -> None:
         """Let changes accumulate, and meanwhile make the checkpoint that is due after the previous ones."""

@@ -21,6 +21,7 @@ from covey.mesh.internal import event_loop_of
 from covey.mesh.node import Node
 from covey.mesh.sockets import SocketNames, run_in
 from covey.util.native import to_thread
+from covey.util.shielding import shielded
 
 if TYPE_CHECKING:
     from covey.transports.names import BoundName, BoundSocket
@@ -111,7 +112,7 @@ async def _with_shared[T](running: Program, use: Callable[[SocketNames], Awaitab
         _shared_nodes[key] = starting
         starting.add_done_callback(lambda task: _shared_nodes.pop(key) if _failed(task) else None)
     try:
-        return await use(await asyncio.shield(starting))
+        return await use(await shielded(starting))
     except BaseException:
         # This may have been the node's only user.
         starting.add_done_callback(lambda task: None if _failed(task) else task.result().unused())

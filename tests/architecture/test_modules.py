@@ -131,6 +131,11 @@ def test_no_module_uses_the_timeout_of_asyncio() -> None:
     assert [name for name, path in modules().items() if use.search(path.read_bytes())] == []
 
 
+def test_no_module_uses_the_shield_of_asyncio() -> None:
+    """It logs errors that covey handles; see `covey.util.shielding`."""
+    assert [name for name, path in modules().items() if b"asyncio.shield(" in path.read_bytes()] == []
+
+
 def test_importing_covey_imports_no_dependencies() -> None:
     assert _python(_NEW_FROM_ELSEWHERE).strip() == "[]"
 

@@ -22,6 +22,7 @@ from covey.tools.reports import rate_text
 from covey.tools.signals import run_daemon
 from covey.util import timers
 from covey.util.logs import get_logger
+from covey.util.shielding import shielded
 from covey.util.sizes import size_text
 
 from .keep import Size
@@ -267,7 +268,7 @@ async def _write_when_triggered(triggered: asyncio.Event, write: Callable[[], Aw
         while True:
             await triggered.wait()
             writing = asyncio.ensure_future(write())
-            await asyncio.shield(writing)
+            await shielded(writing)
     finally:
         if writing is not None:
             await writing

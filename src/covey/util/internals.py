@@ -172,7 +172,7 @@ def assigned_variable(frame: FrameType) -> str | None:
 
 
 def call_at_end_of_child[T](owner: T, function: Callable[[T], object]) -> None:
-    """Call `function(owner)` when this process ends, if it is a child of `multiprocessing`, which skips `atexit`."""
+    """Call `function(owner)` when this process ends, if `multiprocessing` forks it and drops `atexit` hooks."""
     util = sys.modules.get("multiprocessing.util")
     if util is None:
         return
