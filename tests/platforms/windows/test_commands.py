@@ -80,7 +80,8 @@ async def test_an_agent_reports_others_and_says_goodbye_on_ctrl_c(
     agent = await start(windows, "agent", "--json", "--name", "win", "--http", "5680", *OPEN)
     assert (await agent.read_json(TIMEOUT, event="entered"))["name"] == "lin"
     assert (await linux.read_json(TIMEOUT, event="entered"))["name"] == "win"
-    peers = await output(await start(windows, "peers", "--json", *OPEN))
+    # On a busy machine, an agent under wine can need more than the default 2 s to answer.
+    peers = await output(await start(windows, "peers", "--json", "--wait", "8", *OPEN))
     assert {json.loads(line)["name"] for line in peers.splitlines()} == {"lin", "win"}
     async with aiohttp.ClientSession() as client, client.get("http://127.0.0.1:5680/metrics") as answer:
         assert "covey_" in await answer.text()
