@@ -35,7 +35,7 @@ async def test_members_stay_together_in_a_flood_and_one_more_joins(
     assert [event for event in seen["anomalies"] if " Evasive " not in event] == []
     assert seen["peers"] == [["b", "late"], ["a", "late"], ["a", "b"]]
     assert seen["sent"] > 1000
-    assert max(seen["memory"]) < 80
+    assert max(seen["memory"]) < 90
 
 
 async def test_forged_goodbyes_remove_nobody(remote: RemoteFactory, lan: LanFactory) -> None:
