@@ -215,13 +215,9 @@ class BrokerClient:
                 self._inbox_changed.notify()
             self._acknowledged.set()  # Wake the callers of `wait_writable`, which then return False.
             has_opened = opening.done() and not opening.cancelled() and opening.exception() is None
-            if has_opened:
+            if has_opened:  # Otherwise, `_open` itself closes a connection that succeeds too late.
                 self._paho.disconnect()
                 await to_thread(self._close)
-            else:
-                # `_open` closes a connection that succeeds too late. Retrieving its error keeps asyncio from logging
-                # it.
-                opening.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     async def wait_connected(self) -> None:
         """Wait for CONNACK.
