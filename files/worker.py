@@ -6,13 +6,10 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import ParamSpec, TypeVar
 
 from covey.system.greenlets import start_worker, worker_queue
 from covey.system.threads import complete
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Tick = Callable[[], None]
 """Long operations call this after each step. It raises `Stopped` if nobody wants their result any more."""
 
@@ -36,7 +33,9 @@ class Worker:
         active_at = self._active_at
         return 0.0 if active_at is None else time.monotonic() - active_at
 
-    def run(self, function: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> asyncio.Future[T]:
+    def run[**P, T](
+        self, function: Callable[P, T], *arguments: P.args, **options: P.kwargs
+    ) -> asyncio.Future[T]:
         """Call a function after all earlier ones. Cancelling the future does not stop it, but `close` does."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 

@@ -6,13 +6,12 @@ import errno
 import os
 import re
 from collections.abc import Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from covey.errors import OptionError
 from covey.util.logs import get_logger
 from covey.util.values import Value
 
-T = TypeVar("T")
 PortsOption: TypeAlias = "str | range | tuple[int, int]"
 """The values of the option `ports`: "26700-26799", a `range`, the first and the last port, or "any"."""
 
@@ -41,7 +40,7 @@ class PortRange(Value):
     def __contains__(self, port: int) -> bool:
         return self.first <= port <= self.last
 
-    def bind(self, open_at: Callable[[int, bool], T], *, parity: int = 1) -> T:
+    def bind[T](self, open_at: Callable[[int, bool], T], *, parity: int = 1) -> T:
         """Return what `open_at` returns for a free port.
 
         Peers keep dialing a node for some seconds after it has died, so its ports should not be taken at once. The

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 
 from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
 from covey.transports.link import Message
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
-T = TypeVar("T")
 _CHUNK = 1000
 """Messages of a collection that `send_many` queues at a time. Other tasks may run between two chunks."""
 _ADDRESSED_CHUNK = 256
@@ -157,7 +156,7 @@ class Sender(Socket):
         while not queue():
             await self.wait_writable()
 
-    async def _send_in_chunks(
+    async def _send_in_chunks[T](
         self, messages: Iterable[T], queue_chunk: Callable[[list[T]], bool], length: int
     ) -> int:
         """Send the messages of a collection, and return how many there were.
@@ -205,7 +204,7 @@ class AddressedSender(Sender):
         super().pipe_detached(pipe)
         self._writers.wake_all()
 
-    async def _send_collection(self, messages: Iterable[T], queue: Callable[[T], bool]) -> int:
+    async def _send_collection[T](self, messages: Iterable[T], queue: Callable[[T], bool]) -> int:
         """Send each message of a collection with `queue`, which returns False if it must wait; return how many."""
 
         def queue_chunk(chunk: list[T]) -> bool:

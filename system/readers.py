@@ -10,14 +10,13 @@ import asyncio
 import select
 import socket
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol, TypeVarTuple
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from _typeshed import FileDescriptorLike
 
     from .select_thread import ThreadWatcher
 
-Ts = TypeVarTuple("Ts")
 
 _ATTRIBUTE = "_covey_socket_watcher"
 
@@ -25,13 +24,13 @@ _ATTRIBUTE = "_covey_socket_watcher"
 class SocketWatcher(Protocol):
     """The subset of asyncio's event loop interface that watches sockets."""
 
-    def add_reader(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
+    def add_reader[*Ts](self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
         """Call `callback` whenever the socket is readable; it replaces an earlier one."""
 
     def remove_reader(self, fd: FileDescriptorLike) -> bool:
         """Remove the callback; return whether there was one."""
 
-    def add_writer(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
+    def add_writer[*Ts](self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
         """Call `callback` whenever the socket is writable or failed to connect; it replaces an earlier one."""
 
     def remove_writer(self, fd: FileDescriptorLike) -> bool:

@@ -10,12 +10,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, TypeVarTuple
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from _typeshed import FileDescriptorLike
 
-Ts = TypeVarTuple("Ts")
 _Call = tuple[Callable[..., object], tuple[Any, ...], Context]
 _Calls = dict[int, _Call]
 """Callbacks by file descriptor."""
@@ -44,11 +43,11 @@ class ThreadWatcher:
     # `SocketWatcher` documents the following four methods.
     # ruff: noqa: D102
 
-    def add_reader(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
+    def add_reader[*Ts](self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
         self._readers[_fileno(fd)] = (callback, args, copy_context())
         self._changed()
 
-    def add_writer(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
+    def add_writer[*Ts](self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
         self._writers[_fileno(fd)] = (callback, args, copy_context())
         self._changed()
 

@@ -9,9 +9,8 @@ from collections.abc import Coroutine, Iterable
 from math import inf
 from time import monotonic
 from types import FrameType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
-T = TypeVar("T")
 REPEAT_WINDOW = 0.1
 """Seconds within which another SIGTERM counts as the same one. `timeout` signals the process, and then its group."""
 _active: list[StopSignals] = []
@@ -90,7 +89,7 @@ class StopSignals:
             if signal.getsignal(number) is self:  # The program may have installed its own.
                 signal.signal(number, handler)
 
-    async def run(self, main: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, main: Coroutine[Any, Any, T]) -> T:
         """Await a coroutine. A signal that came earlier cancels it as soon as it waits."""
         self._task = asyncio.current_task()
         if self.received:

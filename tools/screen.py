@@ -9,7 +9,6 @@ import logging
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
 
 from rich.console import Console
 from rich.live import Live
@@ -19,7 +18,6 @@ from covey.system.keyboard import read_keys
 
 from .advice import printable
 
-T = TypeVar("T")
 _KEY = re.compile(r"\x1b(?:\[[0-9;]*[A-Za-z~]|O[A-Z])|.", re.S)
 _MOVES = {
     "\x1b[A": -1,
@@ -61,7 +59,7 @@ class Scroller:
                 self.filter += key
                 self.first = 0
 
-    def window(self, rows: Sequence[T], room: int) -> Sequence[T]:
+    def window[T](self, rows: Sequence[T], room: int) -> Sequence[T]:
         """Return the visible rows."""
         self.first = max(0, min(self.first, len(rows) - room))
         return rows[self.first : self.first + room]

@@ -17,7 +17,6 @@ from ..topics.properties import Attributes
 from ..values.codec import decode_value, read_value
 
 T_co = TypeVar("T_co", covariant=True, default=Any)
-V = TypeVar("V")
 
 
 class InvalidRequest(InvalidValue):
@@ -100,7 +99,7 @@ class Call(Value, Generic[T_co], dict=True):
         return value
 
     @overload
-    def value_as(self, kind: type[V]) -> V: ...
+    def value_as[V](self, kind: type[V]) -> V: ...
 
     @overload
     def value_as(self, kind: object) -> Any: ...

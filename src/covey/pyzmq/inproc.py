@@ -7,7 +7,7 @@ thread's messages. Here it may still be in a batch, or wait for room in the kern
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVarTuple
+from typing import TYPE_CHECKING, Final
 
 from covey.blocking.batch import open_batches
 from covey.blocking.loop import Loop
@@ -15,7 +15,6 @@ from covey.blocking.loop import Loop
 if TYPE_CHECKING:
     from _typeshed import FileDescriptorLike
 
-Ts = TypeVarTuple("Ts")
 _blocked_loops: Final[set[SocketLoop]] = set()
 """The loops with a connection whose kernel buffer is full."""
 
@@ -32,7 +31,7 @@ class SocketLoop(Loop):
         self._blocked: set[FileDescriptorLike] = set()
         super().__init__()
 
-    def add_writer(self, fd: FileDescriptorLike, callback: Callable[[*Ts], object], *args: *Ts) -> None:
+    def add_writer[*Ts](self, fd: FileDescriptorLike, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         """Wait for room in a connection's kernel buffer."""
         super().add_writer(fd, callback, *args)
         self._blocked.add(fd)

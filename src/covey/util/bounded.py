@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import TypeVar
 
 MAX_NODES = 2048
 """The largest mesh that a node's tables and bursts are sized for. A larger one works, but starts more slowly."""
@@ -15,11 +14,9 @@ _MAX_EXAMINED = 4
 """The entries that a `NodeTable` considers releasing for each new one. A full scan would slow a large mesh's start."""
 
 _store = OrderedDict.__setitem__  # This is faster than a call through `super()`.
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class BoundedTable(OrderedDict[K, V]):
+class BoundedTable[K, V](OrderedDict[K, V]):
     """A dictionary of at most `limit` entries; adding one more evicts the oldest."""
 
     def __init__(self, limit: int) -> None:
@@ -34,7 +31,7 @@ class BoundedTable(OrderedDict[K, V]):
         _store(self, key, value)
 
 
-class NodeTable(BoundedTable[K, V]):
+class NodeTable[K, V](BoundedTable[K, V]):
     """A table whose entries outlive their nodes. It releases those of departed nodes first, and long before it is full.
 
     Args:

@@ -6,9 +6,8 @@ They change nothing for asyncio programs.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
-T = TypeVar("T")
 Role = Literal[
     "sends",
     "receives",
@@ -40,12 +39,12 @@ def asynchronous[T](target: T) -> T:
     return _mark(target, "_needs_loop", value=True)
 
 
-def role(value: Role) -> Callable[[T], T]:
+def role[T](value: Role) -> Callable[[T], T]:
     """Mark what a method does. Methods that override it inherit the mark."""
     return lambda method: _mark(method, "_role", value)
 
 
-def fast_path(value: FastPath) -> Callable[[T], T]:
+def fast_path[T](value: FastPath) -> Callable[[T], T]:
     """Mark a method for which `covey.blocking` has a faster equivalent. Methods that override it have none."""
     return lambda method: _mark(method, "_fast_path", value)
 

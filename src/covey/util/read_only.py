@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, NoReturn, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import Any, NoReturn
 
 
-class ReadOnlyDict(dict[K, V]):
+class ReadOnlyDict[K, V](dict[K, V]):
     """A dict whose methods for changes raise TypeError, so that several snapshots can share it."""
 
     __slots__ = ()
