@@ -19,6 +19,7 @@ import pytest
 import covey
 import covey.blocking
 from covey import mesh_names
+from covey.mesh.sockets import SocketNames
 from tests.blocking.both import on_asyncio, on_blocking
 from tests.waiting import blocking_until, until
 
@@ -308,3 +309,28 @@ async def test_a_socket_cannot_bind_one_name_twice():
         assert results[1].errno == errno.EADDRINUSE
         await pub.unbind("mesh://news")
         await pub.bind("mesh://news")
+
+
+@pytest.mark.parametrize("method", ["bind", "connect"])
+async def test_a_call_that_is_cancelled_after_the_node_has_done_its_part_is_undone(method, monkeypatch):
+    loop = asyncio.get_running_loop()
+    used = []
+    schedule_refresh = SocketNames._schedule_refresh
+
+    def cancel_the_call(names):
+        used.append(names)
+        loop.call_soon_threadsafe(call.cancel)
+        while not call.done():  # The tests forbid blocking calls in an event loop.
+            pass
+        schedule_refresh(names)
+
+    monkeypatch.setattr(SocketNames, "_schedule_refresh", cancel_the_call)
+    node = await asyncio.to_thread(covey.blocking.Node(secret=covey.Secret.generate(), interface="lo").open)
+    try:
+        async with covey.Pull(node=node) as pull:
+            call = asyncio.create_task(getattr(pull, method)("mesh://jobs"))
+            await asyncio.wait([call])
+            assert call.cancelled()
+            await until(lambda: not used[0].is_used)
+    finally:
+        await asyncio.to_thread(node.close)

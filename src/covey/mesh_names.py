@@ -66,14 +66,32 @@ class MeshNames:
     ) -> BoundName:
         """Listen on a free port, and announce it under the name."""
         loop = asyncio.get_running_loop()
-        return await _with_names(node, lambda names: names.offer(endpoint, socket_type, loop, recheck))
+        offering = _with_names(node, lambda names: names.offer(endpoint, socket_type, loop, recheck))
+        return await _undone_if_cancelled(offering, _discard)
 
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]
     ) -> Callable[[], None]:
         """Call `found` with the sockets that are bound to a name; return a function that unsubscribes."""
         loop = asyncio.get_running_loop()
-        return await _with_names(node, lambda names: names.follow(endpoint, loop, found))
+        following = _with_names(node, lambda names: names.follow(endpoint, loop, found))
+        return await _undone_if_cancelled(following, lambda unfollow: unfollow())
+
+
+async def _undone_if_cancelled[T](work: Coroutine[Any, Any, T], undo: Callable[[T], None]) -> T:
+    """Await work that a node's thread may complete although its caller is cancelled, and undo it in that case."""
+    task = asyncio.create_task(work)
+    try:
+        return await shielded(task)
+    except asyncio.CancelledError:
+        task.add_done_callback(lambda _: None if _failed(task) else undo(task.result()))
+        raise
+
+
+def _discard(offer: BoundName) -> None:
+    offer.withdraw()
+    for listening in offer.listening:
+        listening.sock.close()
 
 
 async def _with_names[T](node: object, use: Callable[[SocketNames], Coroutine[Any, Any, T]]) -> T:
@@ -119,7 +137,7 @@ async def _with_shared[T](running: Program, use: Callable[[SocketNames], Awaitab
         raise
 
 
-def _failed(task: asyncio.Task[SocketNames]) -> bool:
+def _failed(task: asyncio.Task[Any]) -> bool:
     return task.cancelled() or task.exception() is not None
 
 
