@@ -31,6 +31,7 @@ from covey.system.file_thread import FileThread
 from covey.util.logs import get_logger
 from covey.util.shielding import shielded
 from covey.util.timers import wait_event
+from covey.util.unexpected import contained
 
 from ..exchange.restart import Stop
 from ..exchange.retention.retained import TOMBSTONE_LIFETIME, RestoredMessage, RetainedMessages
@@ -295,7 +296,8 @@ class BrokerFile:
         self._is_closing = True
         try:
             if self._writing is not None:
-                await asyncio.wait([self._writing])
+                with contained("a write of the MQTT store"):
+                    await shielded(self._writing)
             self._stop = (
                 stop  # Only the last write may include it, because only that has all queued messages.
             )

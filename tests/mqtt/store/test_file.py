@@ -192,6 +192,29 @@ async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_pa
     await file.close()
 
 
+@pytest.mark.unexpected_errors
+async def test_closing_logs_an_unexpected_error_of_the_write_in_progress(tmp_path, caplog):
+    retained = RetainedMessages()
+    file = BrokerFile(str(tmp_path / "retained.db"), retained, 0.0)
+    has_begun, may_end = threading.Event(), threading.Event()
+    await file.open(is_never)
+
+    def fail_once(_rows, _sessions):
+        del file._store
+        has_begun.set()
+        may_end.wait()
+        raise MemoryError
+
+    file._store = fail_once
+    writing = asyncio.create_task(file.run())
+    retained.put(Batch("a", [b"on"]), time.time(), UUID(int=1))
+    await until(has_begun.is_set)
+    await stop_task(writing)
+    may_end.set()
+    await file.close()
+    assert "MemoryError" in caplog.text
+
+
 async def test_a_change_that_is_awaited_is_written_at_once_and_durably(tmp_path):
     retained = RetainedMessages()
     file, may_end, written = (
