@@ -13,8 +13,11 @@ import random
 import time
 from collections import Counter
 from functools import partial
+from unittest import mock
 
 import covey
+from covey.mesh.topics.log import cursor
+from covey.mesh.topics.log.cursor import MAX_QUEUED_BATCHES
 
 from . import interest, programs
 from .faults import PATIENT_TIMEOUTS, Harm
@@ -400,8 +403,11 @@ class Drills:
         # "If their clocks differ, the start can be early or late by as long as connecting took."
         is_same_clock = reader.host.clock_offset == publisher.host.clock_offset
         tolerance = 0.15 if is_same_clock else self._invariants.connecting_time
+        # Connecting through a slow relay takes so long that the ticks would overflow a tight queue.
+        usual_queue = mock.patch.object(cursor, "MAX_QUEUED_BATCHES", MAX_QUEUED_BATCHES)
         for _ in range(2):
-            lateness, clock_error = await reader.do(read_first())
+            with usual_queue:
+                lateness, clock_error = await reader.do(read_first())
             self._expect_at_most("the error of the start", abs(lateness), tolerance)
             self._expect_at_most("the error of `sent`", abs(clock_error), self._invariants.slack)
             await asyncio.sleep(2)
