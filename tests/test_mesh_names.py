@@ -334,3 +334,19 @@ async def test_a_call_that_is_cancelled_after_the_node_has_done_its_part_is_undo
             await until(lambda: not used[0].is_used)
     finally:
         await asyncio.to_thread(node.close)
+
+
+@pytest.mark.parametrize("method", ["bind", "connect"])
+async def test_a_socket_that_is_closed_during_a_call_stops_using_the_name(method, mesh, monkeypatch):
+    node = await mesh.node("only")
+    names = await SocketNames.of(node)
+    pull = covey.Pull(node=node)
+
+    async def close_first(_node):
+        await pull.close()
+        return names
+
+    monkeypatch.setattr(SocketNames, "of", close_first)
+    with pytest.raises(covey.SocketClosed):
+        await getattr(pull, method)("mesh://jobs")
+    await until(lambda: not names.is_used)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from covey.blocking.program import Program, program
@@ -66,25 +67,38 @@ class MeshNames:
     ) -> BoundName:
         """Listen on a free port, and announce it under the name."""
         loop = asyncio.get_running_loop()
-        offering = _with_names(node, lambda names: names.offer(endpoint, socket_type, loop, recheck))
-        return await _undone_if_cancelled(offering, _discard)
+        return await _undone_if_cancelled(
+            node, lambda names: names.offer(endpoint, socket_type, loop, recheck), _discard
+        )
 
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]
     ) -> Callable[[], None]:
         """Call `found` with the sockets that are bound to a name; return a function that unsubscribes."""
         loop = asyncio.get_running_loop()
-        following = _with_names(node, lambda names: names.follow(endpoint, loop, found))
-        return await _undone_if_cancelled(following, lambda unfollow: unfollow())
+        return await _undone_if_cancelled(
+            node, lambda names: names.follow(endpoint, loop, found), lambda unfollow: unfollow()
+        )
 
 
-async def _undone_if_cancelled[T](work: Coroutine[Any, Any, T], undo: Callable[[T], None]) -> T:
-    """Await work that a node's thread may complete although its caller is cancelled, and undo it in that case."""
-    task = asyncio.create_task(work)
+async def _undone_if_cancelled[T](
+    node: object, use: Callable[[SocketNames], Awaitable[T]], undo: Callable[[T], None]
+) -> T:
+    """Like `_with_names`, but call `undo` if the node's thread completes `use` for a caller that is cancelled.
+
+    Either thread may call `undo`, because the caller's event loop may never run again.
+    """
+    outcome: Future[T] = Future()
+
+    async def use_and_record(names: SocketNames) -> T:
+        result = await use(names)
+        outcome.set_result(result)
+        return result
+
     try:
-        return await shielded(task)
+        return await _with_names(node, use_and_record)
     except asyncio.CancelledError:
-        task.add_done_callback(lambda _: None if _failed(task) else undo(task.result()))
+        outcome.add_done_callback(lambda done: undo(done.result()))
         raise
 
 
@@ -137,7 +151,7 @@ async def _with_shared[T](running: Program, use: Callable[[SocketNames], Awaitab
         raise
 
 
-def _failed(task: asyncio.Task[Any]) -> bool:
+def _failed(task: asyncio.Task[SocketNames]) -> bool:
     return task.cancelled() or task.exception() is not None
 
 
