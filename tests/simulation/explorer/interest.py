@@ -63,7 +63,8 @@ def check_order(run, topic):
     """Check that a new topic has reached each subscription that no fault has affected since before it began."""
     (sent_at, _), *_ = run.published[topic]
     for stream in _settled_subscriptions(run, topic, sent_at):
-        if not stream.has_all(run, topic):
+        is_catching_up = sent_at < stream.backlog_at.get(run, -inf) + run.scenario.invariants.meeting_time
+        if not (stream.has_all(run, topic) or is_catching_up):
             run.scenario.timeline.violation("new topics", f"{stream} lacks {topic} of {run.name}")
 
 

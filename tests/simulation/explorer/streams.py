@@ -50,6 +50,8 @@ class Stream:
         self._unexplained_repeats = 0
         self.delays = []
         """The seconds that each message took."""
+        self.backlog_at = {}
+        """By publisher, when the last message arrived that a fault has long delayed. Newer ones queue behind those."""
         self._skipped = 0
         self._live_count = 0
         self._timestamps = {}
@@ -94,9 +96,13 @@ class Stream:
             return
         if topic.endswith("/online"):
             scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
+            # "When last words prove false, the value from before them returns", which may be an earlier run's.
+            is_restored = (
+                message.kept and self.states.get(topic) == "offline" and self._has_returned(publisher)
+            )
             self.states[topic] = message.value
             self.online[topic] = publisher if message.value == "online" and not message.stored else None
-            if message.value == "offline":
+            if message.value == "offline" and not is_restored:
                 self._check_last_words(message, publisher)
             return
         key = (publisher, topic)
@@ -134,6 +140,9 @@ class Stream:
     def _check_age(self, message, publisher, sent_at):
         age = self._scenario.now - sent_at
         self.delays.append(age)
+        is_backlog = age > self._scenario.invariants.meeting_time and not (message.kept or message.stored)
+        if is_backlog and sent_at < self._scenario.faults.calm_since(self.run, publisher):
+            self.backlog_at[publisher] = self._scenario.now
         if self._max_age is not None and age > self._max_age + self._scenario.invariants.clock_error:
             what = f"{message.topic} of {publisher.name}{_flags(message)}"
             self._scenario.timeline.violation(
@@ -167,6 +176,11 @@ class Stream:
             self._unexplained_repeats += 1
             return self._unexplained_repeats <= self.subscription.expired
         return True
+
+    def _has_returned(self, publisher):
+        """Return whether another run of a publisher's member is a peer again, although its last words have arrived."""
+        others = [run for run in publisher.member.runs if run is not publisher]
+        return any(self.last_words[run] and run.name in self.run.present for run in others)
 
     def _check_last_words(self, message, publisher):
         run = self.run
