@@ -24,6 +24,8 @@ class Mesh:
     def __init__(self, world):
         self.world = world
         self.lan = world.link()
+        self.lans = [self.lan]
+        """The links of the next host."""
         self.received = []
         self._hosts = 0
 
@@ -50,7 +52,7 @@ class Mesh:
 
     def node(self, name, **options):
         self._hosts += 1
-        return self.world.host(f"host{self._hosts}", self.lan).start_node(name, **options)
+        return self.world.host(f"host{self._hosts}", *self.lans).start_node(name, **options)
 
     def pause(self, how, seconds=BLOCK):
         if how == "blocked":
@@ -349,6 +351,23 @@ async def test_a_member_that_started_during_the_block_lists_the_busy_one(world):
     await asyncio.sleep(5)
     await mesh.job(publish)
     await asyncio.sleep(1)
+    assert mesh.received == ["one"]
+
+
+@pytest.mark.parametrize("how", ["blocked", "stopped"])
+@pytest.mark.parametrize("link", [0, 1])
+@pytest.mark.parametrize("delay", [2, 15])
+@simulated
+async def test_a_busy_member_with_two_links_is_waited_for_on_both(world, how, link, delay):
+    mesh = Mesh(world)
+    links = mesh.lan, world.link()
+    mesh.lans = links
+    await mesh.start(has_third=True)
+    mesh.pause(how)
+    await asyncio.sleep(delay)
+    mesh.lans = [links[link]]
+    await mesh.job(publish)
+    await asyncio.sleep(BLOCK)
     assert mesh.received == ["one"]
 
 
