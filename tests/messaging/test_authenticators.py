@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from covey.errors import UsageError
+from covey.errors import OptionError, UsageError
 from covey.messaging import Pull, Push, Rep
 from covey.messaging.authenticators import Asking, CertificateDirectory, Passwords
 from covey.messaging.events import HandshakeFailure, HandshakeSucceeded
@@ -311,3 +311,9 @@ async def test_a_certificate_that_is_replaced_by_one_of_the_same_date_is_reloade
     assert await status_of(old) == 200
     deploy(new)
     assert (await status_of(old), await status_of(new)) == (400, 200)
+
+
+def test_the_error_for_a_dict_of_passwords_does_not_show_them():
+    with pytest.raises(OptionError, match=r"covey\.Passwords.*got a dict") as refused:
+        Pull(security=PlainServer({"ann": "hunter2"}))
+    assert "hunter2" not in str(refused.value)
