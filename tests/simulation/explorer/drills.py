@@ -157,8 +157,10 @@ class Drills:
         sensor = Sensor(self._scenario, self._members[2])
         kind = self._random.choice(("block", "block", "stop"))
         fault = asyncio.create_task(self._faults.apply(kind, busy.member, self._random.uniform(15, 45)))
-        await asyncio.sleep(self._random.uniform(2, 10))
         layout = self._scenario.layout
+        # A new node can overlook a subscriber on a slow link "if another node on their link has just stopped".
+        succession_time = 3 * (layout.is_slow and layout.is_local)
+        await asyncio.sleep(self._random.uniform(2, 10) + succession_time)
         await sensor.report(wait=layout.is_slow or self._random.random() < 0.5)
         await fault
         await self._settle()

@@ -56,15 +56,24 @@ async def give_order(run, member, count, size=8):
 
 async def _check_order_soon(run, topic):
     await asyncio.sleep(run.scenario.invariants.order_time + READING_PAUSE)
+    while _is_sending_backlog(run):  # noqa: ASYNC110 - no event reports it
+        await asyncio.sleep(1)
     check_order(run, topic)
+
+
+def _is_sending_backlog(run):
+    """Return whether a run's new messages may still be queued behind those from an outage."""
+    scenario = run.scenario
+    streams = [stream for reader in scenario.runs.values() for stream in reader.streams]
+    since = scenario.now - scenario.invariants.meeting_time
+    return any(stream.backlog_at.get(run, -inf) > since for stream in streams)
 
 
 def check_order(run, topic):
     """Check that a new topic has reached each subscription that no fault has affected since before it began."""
     (sent_at, _), *_ = run.published[topic]
     for stream in _settled_subscriptions(run, topic, sent_at):
-        is_catching_up = sent_at < stream.backlog_at.get(run, -inf) + run.scenario.invariants.meeting_time
-        if not (stream.has_all(run, topic) or is_catching_up):
+        if not stream.has_all(run, topic):
             run.scenario.timeline.violation("new topics", f"{stream} lacks {topic} of {run.name}")
 
 

@@ -38,6 +38,7 @@ class Stream:
         """The same for messages with `keep`."""
         self.states = {}
         """The value of each `online` topic."""
+        self._state_authors = {}
         self.online = {}
         """The publisher of each `online` topic whose last words are still to come."""
         self.last_words = Counter()
@@ -97,9 +98,8 @@ class Stream:
         if topic.endswith("/online"):
             scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
             # "When last words prove false, the value from before them returns", which may be an earlier run's.
-            is_restored = (
-                message.kept and self.states.get(topic) == "offline" and self._has_returned(publisher)
-            )
+            is_restored = message.kept and not message.stored and self._may_restore(topic, publisher)
+            self._state_authors[topic] = publisher
             self.states[topic] = message.value
             self.online[topic] = publisher if message.value == "online" and not message.stored else None
             if message.value == "offline" and not is_restored:
@@ -177,10 +177,12 @@ class Stream:
             return self._unexplained_repeats <= self.subscription.expired
         return True
 
-    def _has_returned(self, publisher):
-        """Return whether another run of a publisher's member is a peer again, although its last words have arrived."""
-        others = [run for run in publisher.member.runs if run is not publisher]
-        return any(self.last_words[run] and run.name in self.run.present for run in others)
+    def _may_restore(self, topic, publisher):
+        """Return whether a topic's last message was the last words of a later run, which is a peer again."""
+        author = self._state_authors.get(topic)
+        if self.states.get(topic) != "offline" or author.started_at <= publisher.started_at:
+            return False
+        return author.name in self.run.present
 
     def _check_last_words(self, message, publisher):
         run = self.run
