@@ -3,9 +3,10 @@
 from dataclasses import dataclass
 
 import pytest
-from pydantic import RootModel
 
 from covey import NotStored
+
+pydantic = pytest.importorskip("pydantic")
 
 
 @dataclass
@@ -18,7 +19,7 @@ class Pose:
     [
         (Pose, ["pose", '{"x": 1}', b'{"x": 2}'], [Pose(1), Pose(2)]),
         (float, ["21.5", b"22.5"], [22.5]),
-        (RootModel[str], [b'"quoted"'], [RootModel[str]('"quoted"')]),
+        (pydantic.RootModel[str], [b'"quoted"'], [pydantic.RootModel[str]('"quoted"')]),
     ],
 )
 async def test_what_a_type_does_not_accept_is_parsed(enter, kind, published, expected):

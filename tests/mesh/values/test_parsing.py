@@ -5,17 +5,18 @@ from typing import Annotated, TypeAliasType, TypeVar
 
 import msgspec
 import pytest
-from pydantic import BaseModel, Field
 
 from covey.errors import InvalidValue
 from covey.mesh.values.codec import encode_value, parse_value, read_value
 
+pydantic = pytest.importorskip("pydantic")
 
-class Opened(BaseModel):
+
+class Opened(pydantic.BaseModel):
     at: int
 
 
-class Closed(BaseModel):
+class Closed(pydantic.BaseModel):
     by: str
 
 
@@ -37,7 +38,7 @@ T = TypeVar("T")
 Event = TypeAliasType("Event", Opened | Closed)
 Maybe = TypeAliasType("Maybe", T | None, type_params=(T,))
 Place = TypeAliasType("Place", Pose)
-Percent = TypeAliasType("Percent", Annotated[float, Field(le=100)])
+Percent = TypeAliasType("Percent", Annotated[float, pydantic.Field(le=100)])
 
 pytestmark = pytest.mark.parametrize("read", [parse_value, read_value])
 
