@@ -155,7 +155,7 @@ def _is_recipient(peer: Peer, peers: Iterable[Peer], service: int, tags: set[int
     agents = [
         one for one in peers if is_provider and HEADER_HOST in one.headers and _host(one) == _host(peer)
     ]
-    return any(tags.issubset(map(_digest, one.groups)) for one in (peer, *agents))
+    return any(tags.issubset(map(_digest, peer.groups | one.groups)) for one in (peer, *agents))
 
 
 def _host(peer: Peer) -> str:

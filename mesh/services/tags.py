@@ -48,6 +48,11 @@ def has_own_tags(peer: Peer, tags: Tags, authority: Trust | None) -> bool:
     return all(permissions.may_shout_to(tag) for tag in tags)
 
 
+def lacking_tags(peer: Peer, tags: Tags, authority: Trust | None) -> Tags:
+    """Return those of the tags that a peer does not have by itself."""
+    return frozenset(tag for tag in tags if not has_own_tags(peer, frozenset((tag,)), authority))
+
+
 def inherits_tags(provider: Peer, agent: Peer, authority: Trust | None) -> bool:
     """Whether `agent` is the agent of the provider's machine."""
     if HEADER_HOST not in agent.headers or not _can_inherit(provider):
@@ -80,19 +85,25 @@ class TagFilter:
         self._authority = authority
 
     def admits(self, provider: Peer, tags: Tags) -> bool:
-        """Whether a provider has all of the tags, by itself or through the agent of its machine."""
+        """Whether a provider has each of the tags, by itself or through the agent of its machine."""
         authority = self._authority
-        if has_own_tags(provider, tags, authority) or self._has_from_this_node(provider, tags):
+        if has_own_tags(provider, tags, authority):
             return True
-        return any(inherits_tags(provider, agent, authority) for agent in self.owners(tags))
+        lacking = lacking_tags(provider, tags, authority)
+        if self._has_from_this_node(provider, lacking):
+            return True
+        return any(inherits_tags(provider, agent, authority) for agent in self.owners(lacking))
 
     def needs(self, member: BusyMember, service: str, tags: Tags) -> bool:
         """Whether a busy member may be a call's provider, or that provider's agent on whichever machine."""
         if member.is_agent:
-            return member.may_have_tags(tags) and (bool(tags) or member.may_offer(service))
+            # The provider may have the other tags itself.
+            return any(member.may_have_tags([tag]) for tag in tags) if tags else member.may_offer(service)
         if not member.may_offer(service):
             return False
-        return member.may_have_tags(tags) or self._has_agent_with(tags)
+        return member.may_have_tags(tags) or self._has_agent_with(
+            tags.difference(member.advertisement.groups)
+        )
 
     def _has_agent_with(self, tags: Tags) -> bool:
         is_agent = HEADER_HOST in self._members.config.headers

@@ -135,6 +135,25 @@ async def test_a_receiver_answers_for_its_agent_even_if_it_is_found_later(start,
     assert outcomes(await sending) == [("trainer", "updated")]
 
 
+@pytest.mark.parametrize("path", ["call", "call_all", "send_files"])
+async def test_the_tags_of_a_provider_and_of_its_agent_count_together(start, source, path):
+    await (await start("agent", headers={HEADER_HOST: "gpu1"})).join("gpu")
+    await start("other", "other")
+    provider = await start("llama", "llama")
+    await provider.join("llama")
+    head = await start("head")
+    tags = ["gpu", "llama"]
+    async with provider.serve("name", lambda _call: "llama"):
+        await head.wait_for_service("name", tags=tags, timeout=PATIENT)
+        if path == "call":
+            names = [await head.call("name", tags=tags)]
+        elif path == "call_all":
+            names = [result.value async for result in head.call_all("name", tags=tags)]
+        else:
+            names = [result.machine for result in await covey.send_files(head, source, tags=tags)]
+    assert names == ["llama"]
+
+
 async def test_machines_of_one_name_count_as_two_and_one_failure_spares_the_other(start, source, tmp_path):
     write_tree(tmp_path / "a/data", {"big": b"the user's own"})
     await start("pi", "a")

@@ -70,6 +70,10 @@ def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine():
     peers = [agent, beside, other_agent, lonely_agent, elsewhere]
     assert recipients(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
     assert recipients(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]
+    llama = peer(6, 1, "llama")
+    far_llama = peer(7, 3, "llama")
+    providers = [beside, llama, far_llama]
+    assert recipients([*peers, llama, far_llama], providers, ["gpu", "llama"]) == [llama]
     other_member = replace(beside, public_key=b"another member")
     authority = SimpleNamespace(permissions_of=lambda _key: Permissions())
     assert recipients([agent, other_member], [other_member], ["gpu"], authority) == [agent]

@@ -7,6 +7,8 @@ import pytest
 import covey
 from covey.mesh.completeness.prefixes import PrefixQueries
 from covey.mesh.completeness.provider_queries import ProviderQueries
+from covey.mesh.headers import HEADER_HOST
+from covey.mesh.internal import unheard_providers
 from covey.tools.commands import call
 from covey.tools.nodes import incomplete_text
 from tests.mesh.key_helpers import CertificateAuthority, Pins
@@ -64,6 +66,29 @@ async def test_only_a_member_that_would_be_called_is_reported(world):
     assert await outcomes(caller, tags="gpu") == {"m3": covey.NoRoute}
     with pytest.raises(covey.NoService):
         await outcomes(caller, tags=["gpu", "arm"])
+
+
+@simulated
+async def test_a_stopped_provider_has_its_own_tags_and_those_of_its_agent(world):
+    mesh = await fleet(world)
+    provider = mesh.members[2]
+    provider.resume()
+    agent = await mesh.add(provider.host, headers={HEADER_HOST: "m3"})
+    await agent.run(agent.node.join("arm"))
+    await asyncio.sleep(10)
+    provider.stop()
+    caller = await mesh.add()
+    assert await outcomes(caller, tags=["gpu", "arm"]) == {"m3": covey.NoRoute}
+
+
+@simulated
+async def test_a_transfer_expects_a_stopped_provider_that_members_only_describe(world, monkeypatch):
+    mesh = await fleet(world)
+    monkeypatch.setattr(ProviderQueries, "_handle_query", lambda *_: None)
+    sender = await mesh.add()
+    for service, expected in (("reload", ["m3"]), ("other", [])):
+        names = await sender.run(unheard_providers(sender.node, service, ()))
+        assert list(names.values()) == expected
 
 
 @simulated
