@@ -9,6 +9,7 @@ import pytest
 from covey.errors import OptionError
 from covey.mqtt.exchange import outbox
 from covey.mqtt.exchange.outbox import Outbox
+from covey.util import timers
 
 
 async def test_work_is_done_in_order_and_at_once_where_nothing_waits():
@@ -29,6 +30,20 @@ async def test_work_is_done_in_order_and_at_once_where_nothing_waits():
     gate.set()
     await box.finish()
     assert (done, box.is_congested, drained) == ([1, 2, 3], False, [True])
+
+
+async def test_a_timeout_in_the_first_step_does_not_cancel_the_caller():
+    box, done = Outbox(None, None), asyncio.Event()
+
+    async def work():
+        await timers.wait_event(asyncio.Event(), 0)
+        done.set()
+
+    box.submit(work())
+    finishing = asyncio.create_task(box.finish())
+    await done.wait()
+    await finishing
+    assert not asyncio.current_task().cancelling()
 
 
 async def test_a_stuck_subscriber_is_waited_for_once():
