@@ -28,6 +28,7 @@ from covey.system.entries import make_folders
 from covey.system.files import locked
 from covey.system.interface_lookup import interface_addresses
 from covey.system.interface_watch import InterfaceWatch
+from covey.system.tls import verifying_context
 from covey.util.logs import get_logger
 from covey.util.unexpected import contained
 
@@ -67,7 +68,7 @@ def client_context(ca_file: str | None, certificate: str | None, key: str | None
     Raises:
         KeyFileError: a file cannot be used.
     """
-    context = ssl.create_default_context() if ca_file is None else _trusting(ca_file)
+    context = verifying_context() if ca_file is None else _trusting(ca_file)
     if certificate is not None:
         _load_identity(context, certificate, key)
     return context
@@ -76,7 +77,7 @@ def client_context(ca_file: str | None, certificate: str | None, key: str | None
 def _trusting(ca_file: str) -> ssl.SSLContext:
     _read_certificate(ca_file)
     try:
-        context = ssl.create_default_context(cadata=_certificates_in(ca_file))
+        context = verifying_context(cadata=_certificates_in(ca_file))
     except ssl.SSLError:
         raise KeyFileError(ca_file, "contains a damaged certificate", "copy it again") from None
     with suppress(ssl.SSLError):  # If OpenSSL can read the file, it also takes the other kinds of entries.

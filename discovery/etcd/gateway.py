@@ -24,6 +24,7 @@ from covey.errors import (
     ResourceError,
 )
 from covey.system.sockets import keep_alive
+from covey.system.tls import verifying_context
 from covey.transports.lookup import lookup, zoned_host
 from covey.util import timeouts, timers
 from covey.util.durations import check_duration
@@ -403,9 +404,7 @@ def _load_client(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:
 
     files = store.ca_file
     try:
-        context = ssl.create_default_context(cafile=store.ca_file or None)
-        # Python refuses authorities without some extensions, as `openssl req -x509` creates. etcdctl accepts them.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context = verifying_context(cafile=store.ca_file or None)
         if store.cert_file:
             files = f"{store.cert_file} or {store.key_file}"
             context.load_cert_chain(store.cert_file, store.key_file, refuse_passphrase)

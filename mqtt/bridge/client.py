@@ -18,6 +18,7 @@ from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from covey.system.descriptors import closing_on_error
+from covey.system.tls import verifying_context
 from covey.util import timers
 from covey.util.logs import get_logger
 from covey.util.native import to_thread
@@ -409,7 +410,7 @@ class BrokerClient:
         client.manual_ack_set(on=True)
         client.max_inflight_messages = 0  # `wait_writable` enforces the broker's limit instead.
         if self._address.is_encrypted:
-            context = self._tls or ssl.create_default_context()
+            context = self._tls or verifying_context()
             context.sslsocket_class = _TlsSocket
             client.tls_set_context(context)
         if self._address.user is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
@@ -15,6 +14,7 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import AuthenticationFailed, CoveyError, OptionError, PeerRefused, ResourceError
 from covey.messaging import Dealer
 from covey.messaging.events import HandshakeSucceeded
+from covey.system.tls import probing_context
 from covey.util import timers
 
 from .connections import TIMEOUT, try_tcp
@@ -200,12 +200,9 @@ async def _explain_failure(url: str, error: CoveyError) -> tuple[str, str]:
 
 async def _speaks_tls(host: str, port: int) -> bool | None:
     """Try a TLS handshake without checking the certificate; None if there is no answer."""
-    context = ssl.create_default_context()
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
     try:
         async with timers.timeout(TIMEOUT):
-            _, writer = await asyncio.open_connection(host, port, ssl=context)
+            _, writer = await asyncio.open_connection(host, port, ssl=probing_context())
     except TimeoutError:
         return None
     except OSError:
