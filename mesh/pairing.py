@@ -28,31 +28,50 @@ def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
     if others and mesh == DEFAULT_MESH:
         return membership_advice(mesh)  # --mesh was probably forgotten.
     invite = invite_command(mesh)
-    if is_local:
+    if not secret.source.is_private:
+        # Neither side can tell whose secret is newer, and inviting with the older one would undo a removal.
+        newcomer = "an account" if is_local else "a machine"
         remedy = (
-            f"pair them: run `{invite}`, and the command that it prints in the other account; "
-            "for services and all accounts, run `sudo covey join --system CODE` instead"
+            f"{outdated_secret_remedy(mesh, is_local=is_local)}; "
+            f"{newcomer} that was never paired joins with the command that `{invite}` prints on a member"
         )
-    elif secret.source.is_private:
-        remedy = f"pair them: run `{invite}` there, and the command that it prints here"
+    elif is_local:
+        remedy = f"pair them: run `{invite}`, and the command that it prints in the other account"
     else:
-        remedy = (
-            f"add them: run `{invite}` here, and the command that it prints there, "
-            "with --replace if they are to leave a mesh of their own"
-        )
+        remedy = f"pair them: run `{invite}` there, and the command that it prints here"
+    if is_local:
+        remedy += "; for services and all accounts, run `sudo covey join --system CODE` instead"
     return f"{membership_advice(mesh)}; otherwise, {remedy}" if others else remedy
+
+
+def outdated_secret_remedy(mesh: str, *options: str, is_local: bool = False) -> str:
+    """Return how a member that has missed a replacement of the secret gets the new one.
+
+    Args:
+        options: those of `covey invite` on the other side.
+        is_local: whether the other side is an account of this machine.
+    """
+    condition = "the secret was replaced without this account"
+    if not is_local:
+        condition = "this machine was off while the secret was replaced"
+    invite = invite_command(mesh, *options)
+    return f"if {condition}, run `{invite}` there, and the command that it prints here, with --replace"
 
 
 def seed_remedy(secret: Secret, mesh: str, seed: str) -> str:
     """Return how a seed's machine gets this mesh's secret. A seed relays no invitation into another mesh."""
+    options = ("--seed", seed.removeprefix("tcp://"))
     if secret.source.is_private:
-        invite = invite_command(mesh, "--seed", seed.removeprefix("tcp://"))
-        return f"run `{invite}` on the seed's machine, and the command that it prints here"
+        invite = invite_command(mesh, *options)
+        return f"if it is not paired yet, run `{invite}` on the seed's machine, and the command that it prints here"
     host = parse_tcp(seed_endpoint(seed), for_bind=False).host
     folder = f".config/covey/{mesh}"
     store = f"umask 077 && mkdir -p {quote(folder)} && cat > {quote(f'{folder}/{SECRET_FILE}')}"
     copy = f"{shell_command('ssh', host, store)} < {shell_command(secret.path or 'FILE')}"
-    return f"copy the secret to the account that runs the seed, and restart the seed: {copy}"
+    return (
+        f"{outdated_secret_remedy(mesh, *options)}; "
+        f"if the seed was never a member, copy the secret to the account that runs it, and restart it: {copy}"
+    )
 
 
 def invite_command(mesh: str, *options: str) -> str:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from covey.errors import KeyFileError, OptionError
 from covey.system.files import locked
+from covey.system.shell import shell_command
 
 from ..passphrase import DEFAULT_COST, Cost, PassphraseSource
 from ..secret import SECRET_SIZE
@@ -38,7 +39,7 @@ from .issuer_folder import IssuerFolder, read_keys, read_rotation
 from .journal import Journal, JournalEntry
 from .membership import MEMBERSHIP_TITLE as MEMBERSHIP_TITLE
 from .membership import REQUEST_TITLE as REQUEST_TITLE
-from .membership import Membership
+from .membership import Membership, new_keys_command
 from .merging import OtherCopy
 from .signing import SEED_SIZE, Signer, text8
 
@@ -307,25 +308,30 @@ class Issuer:
         """Sign and store a certificate; without a membership, its owner is a guest.
 
         The journal records the time `now` (Unix seconds), by default the start of the certificate's validity. Raises
-        OptionError if the certificate is for another mesh, has invalid fields, or its key is revoked or belongs to
-        another member.
+        OptionError if the certificate is for another mesh, has invalid fields, or its key is revoked or has a
+        certificate with another name or signing key.
         """
         if certificate.mesh != self.mesh:
             raise OptionError("mesh", f"this is the authority of {self.mesh!r}")
         with self.transaction():
             revocations = self.revocations()
             if revocations.revokes_key(certificate.curve_key):
-                raise OptionError(
-                    "key", "is revoked; make new keys on the member's machine: covey join request --new-keys"
-                )
+                raise OptionError("key", f"is revoked; {self._new_keys_remedy(certificate)}")
             previous = self._files.current_certificate(certificate)
             if previous is not None:
                 signers = {previous.signing_key, certificate.signing_key}
                 if len(signers) > 1 and not signers <= set(self._files.public_keys):
                     # A request proves only its signing key, so it must not replace another member's certificate.
                     raise OptionError(
+                        "key", f"belongs to {previous.name}; {self._new_keys_remedy(certificate)}"
+                    )
+                if previous.name != certificate.name:
+                    # A cloned disk has its original's key, and a new name would withdraw the original's certificate.
+                    raise OptionError(
                         "key",
-                        f"belongs to {previous.name}; to change this, make new keys on the member's machine",
+                        f"belongs to {previous.name}; if this is that machine, give "
+                        f"{shell_command('--name', previous.name)}. For a clone or a new name, "
+                        f"{self._new_keys_remedy(certificate)}",
                     )
                 if certificate.not_before <= previous.not_before:
                     # The newer certificate must start later, regardless of our clock.
@@ -351,6 +357,10 @@ class Issuer:
                 JournalEntry("approved", time, (signed.name,), (signed.encode(),), withdrawn, number)
             )
             return signed
+
+    def _new_keys_remedy(self, certificate: Certificate) -> str:
+        command = "covey keys new FILE" if self.is_guest(certificate) else new_keys_command(self.mesh)
+        return f"make new keys on the machine that is to be {certificate.name}: {command}"
 
     def members(self) -> list[Certificate]:
         """Return the newest certificate of each member ever approved, sorted by name."""

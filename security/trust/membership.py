@@ -19,6 +19,7 @@ from __future__ import annotations
 from typing import ClassVar, Self
 
 from covey.errors import OptionError, ProtocolError
+from covey.system.shell import shell_command
 from covey.util.values import Value
 
 from ..curve.keys import CurveKeys
@@ -132,3 +133,8 @@ class JoinRequest(Document):
         if not request.is_issued_by(signing_key):
             raise ProtocolError("a join request whose signature is wrong")
         return request
+
+
+def new_keys_command(mesh: str) -> str:
+    """Return the command that replaces a member's keys for a mesh."""
+    return shell_command("covey", "join", "request", "--new-keys", "--mesh", mesh)

@@ -130,7 +130,7 @@ def by_code(
     status = run_interruptible(join)
     if joined:
         _update_other_memberships(joined[0])
-        _report_joined(joined[0], store, replace=replace, as_json=as_json)
+        _report_joined(joined[0], store, as_json=as_json)
     return status
 
 
@@ -147,7 +147,7 @@ def _update_other_memberships(joined: NewMember) -> None:
     report_other_secrets(joined.mesh, secret)
 
 
-def _report_joined(joined: NewMember, store: Store, *, replace: bool, as_json: bool) -> None:
+def _report_joined(joined: NewMember, store: Store, *, as_json: bool) -> None:
     if as_json:
         write_json(asdict(joined))
     else:
@@ -156,8 +156,8 @@ def _report_joined(joined: NewMember, store: Store, *, replace: bool, as_json: b
         write_line(printable(f"{store.holder} is a member of the mesh {joined.mesh!r}"))
     had_authority = joined.former and not os.path.basename(joined.former).startswith(SECRET_FILE)
     # Running nodes follow only from one secret to another.
-    if replace and (joined.trust != "secret" or had_authority):
-        report_restart(joined.mesh)
+    if joined.trust != "secret" or had_authority:
+        report_restart(joined.mesh, has_replaced=bool(joined.former))
     report_access(store, joined.mesh)
     if not as_json:
         write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
@@ -289,7 +289,7 @@ def accept(file: str, folder: str | None, *, system: bool, as_json: bool) -> Non
     """Save MEMBERSHIP (a file, or `-`), which the authority's owner returned, beside the request."""
     if system and folder:
         raise click.UsageError("give either --system or --dir")
-    membership, directory = save_membership(read_text(file), file, folder, system=system)
+    membership, directory, is_first = save_membership(read_text(file), file, folder, system=system)
     certificate = membership.certificate
     target = os.path.join(directory, MEMBERSHIP_FILE)
     authority_fingerprint = Fingerprint.of(membership.authority)
@@ -301,6 +301,8 @@ def accept(file: str, folder: str | None, *, system: bool, as_json: bool) -> Non
     show_fields(fields, as_json=as_json)
     if not as_json:
         write_line(f"{'enter with':12} covey agent --authority {shell_command(directory)}")
+    if is_first:
+        report_restart(certificate.mesh, has_replaced=False)
 
 
 def _confirm(file: str, *, yes: bool) -> None:

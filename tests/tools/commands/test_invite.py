@@ -198,6 +198,7 @@ async def test_an_authority_certifies_the_new_machine(machine, tmp_path, monkeyp
         await machine("cellar", "join", code, "--name", "cellar", "--json")
     )
     assert (status, json.loads(output)["trust"]) == (0, "authority"), errors
+    assert "restart all running programs of the mesh 'farm'" in errors
     assert (await outcome(inviting))[0] == 0
     certificate = covey.Authority(tmp_path / "cellar/covey/farm").papers.membership.certificate
     assert (certificate.name, certificate.roles) == ("cellar", ("robot",))

@@ -116,15 +116,38 @@ def test_unlimited_permissions_are_reported(covey: Covey, lab: Path) -> None:
 
 
 @pytest.mark.integration
-def test_removing_a_role_or_renaming_withdraws_the_previous_certificate(covey: Covey, lab: Path) -> None:
+def test_removing_a_role_withdraws_the_previous_certificate(covey: Covey, lab: Path) -> None:
     join(covey, "m", "--role", "admin", "--role", "sensor")
     for options, withdrawn in (
         (("--role", "sensor", "--role", "admin", "--role", "more"), False),
         (("--role", "sensor"), True),
-        (("--role", "sensor", "--name", "other"), True),
     ):
         approved = covey("join", "approve", "m/request", "--yes", *options)
         assert ("is withdrawn" in approved.errors) is withdrawn
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", ["member", "guest"])
+def test_a_key_is_never_certified_under_a_second_name(covey: Covey, lab: Path, kind: str) -> None:
+    covey("join", "request", "--dir", "m")
+    command = (
+        ("join", "approve", "m/request", "--yes") if kind == "member" else ("authority", "admit", "m/key")
+    )
+    covey(*command, "--name", "original")
+    errors = covey(*command, "--name", "clone", status=2).errors
+    assert "--name original" in errors
+    assert ("covey join request --new-keys --mesh lab" if kind == "member" else "covey keys new") in errors
+    issuer = Issuer.load(lab, None)
+    assert [member.name for member in issuer.members()] == ["original"]
+    assert not issuer.revocations().revoked
+
+
+@pytest.mark.integration
+def test_only_the_first_membership_needs_a_restart(covey: Covey, lab: Path) -> None:
+    covey("join", "request", "--dir", "m")
+    for is_first in (True, False):
+        covey("join", "approve", "m/request", "--yes", "-o", "answer")
+        assert ("restart" in covey("join", "accept", "answer", "--dir", "m").errors) is is_first
 
 
 def test_a_membership_travels_as_text(covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch) -> None:

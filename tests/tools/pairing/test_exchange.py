@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from covey.errors import CoveyError, ProtocolError, ResourceError
-from covey.security.member_files import make_folder, secret_path, seeds_of, stored_modes
+from covey.security.member_files import make_folder, secret_path, seeds_of, stored_modes, system_store
 from covey.security.passphrase import Cost
 from covey.security.secret import Secret, Successor
 from covey.security.trust.authority import Authority
@@ -25,7 +25,7 @@ from covey.tools.main import run
 from covey.tools.pairing import exchange
 from covey.tools.pairing.channel import PairingChannel
 from covey.tools.pairing.code import Code
-from covey.tools.pairing.exchange import AlreadyMember, SecretOffer, receive_membership
+from covey.tools.pairing.exchange import AlreadyMember, RetiredSecret, SecretOffer, receive_membership
 from covey.tools.pairing.invitation import Invitation, Unconfirmed
 from covey.tools.pairing.search import Search
 from covey.tools.passphrases import Passphrases
@@ -221,6 +221,32 @@ async def test_joining_the_same_mesh_again_keeps_the_newer_state_of_a_rotation(p
     assert Secret.load(secret_path("lab")).text() == states[max(stored, offered)].text()
 
 
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("is_rotating", [False, True])
+@pytest.mark.parametrize("scope", ["user", "machine"])
+async def test_a_retired_secret_is_refused_until_its_backup_is_deleted(pair, scope, is_rotating, replace):
+    async def join(secret, **options):
+        return (await pair(SecretOffer("lab", (), secret.text()), joiner(**options)))[1]
+
+    place = {"store": system_store()} if scope == "machine" else {}
+    await join(THEIRS, **place)
+    backup = (await join(OURS, replace=True, **place)).former
+    retired = Secret(b"T" * 32)
+    if is_rotating:
+        begins = int(time.time()) + 100
+        retired.succeed(Successor(b"N" * 32, begins, begins + 10), begins)
+
+    error = await join(retired, replace=replace)
+    assert isinstance(error, RetiredSecret)
+    assert "`covey invite --mesh lab` here" in str(error)
+    assert backup in str(error)
+    assert Secret.load(secret_path("lab")) == OURS
+
+    os.unlink(backup)
+    await join(retired, replace=True, **place)
+    assert Secret.load(secret_path("lab")) == THEIRS
+
+
 async def test_the_seed_that_was_used_is_stored_first(pair):
     await pair(SecretOffer("lab", ("localhost", "127.0.0.2:5670"), THEIRS.text()), joiner(seed="127.0.0.2"))
     assert seeds_of("lab") == ("127.0.0.2", "localhost")
@@ -237,6 +263,8 @@ async def test_an_invitation_reports_that_its_port_is_in_use():
     ("arguments", "advice"),
     [
         (["invite", "--new", "--mesh", "lab"], "To invite another machine: covey invite --mesh lab"),
+        (["invite", "--mesh", "lab", "--valid", "1h"], "--valid needs --authority"),
+        (["invite", "--mesh", "lab", "--valid", "365d"], "--valid needs --authority"),
         (["invite"], "member of 'lab': select it with --mesh lab"),
         (["secret", "new", "covey/lab/secret"], "choose another name"),
     ],
