@@ -9,6 +9,7 @@ from uuid import UUID
 
 from covey.messaging.waiting import Pending
 from covey.util import timeouts
+from covey.util.patience import Patience
 
 from ..host import TopicHost
 from .xpub import PublisherSocket
@@ -35,8 +36,9 @@ class Newcomers:
         first."""
         self._needs_from: dict[UUID, int] = {}
         """For each newcomer, `Recent.added_bytes` at the last check before it was found. It needs all later batches."""
-        self._deadlines: dict[UUID, float] = {}
-        """For each newcomer that has been waited for, the loop time at which it is given up."""
+        self._patience: dict[UUID, Patience] = {}
+        """The time of each newcomer that is being waited for."""
+        self._given_up: set[UUID] = set()
 
     def note_messages(self, name: str, size: int) -> bool:
         """Record that this many bytes are about to be published on a topic, and return whether to `wait` first."""
@@ -77,23 +79,27 @@ class Newcomers:
         if newcomers.difference(self._needs_from):
             self._socket.batcher.expect_subscriber()
         self._needs_from = {uuid: self._needs_from.get(uuid, self._checked_bytes) for uuid in newcomers}
-        self._deadlines = {
-            uuid: deadline
-            for uuid, deadline in self._deadlines.items()
-            if uuid in newcomers or self._is_still_unreachable(uuid, deadline)
-        }
-        awaited = []
-        for uuid, needs_from in self._needs_from.items():
-            if 2 * (recent.added_bytes + size - needs_from) > recent.max_size:
-                # Each deadline counts from `began`, the start of this wait. Otherwise subscribers that enter one after
-                # another could prolong the wait without end.
-                timeout = timeouts.FIRST_SUBSCRIBERS.at(self._host.round_trip(uuid))
-                is_late = self._clock() > began + timeouts.MAY_BE_BUSY
-                if is_late and self._host.excuses(uuid, began):
-                    self._deadlines[uuid] = self._clock() + timeout
-                if self._clock() < self._deadlines.setdefault(uuid, began + timeout):
-                    awaited.append(uuid)
-        return self._recipients.connecting(awaited)
+        self._patience = {uuid: one for uuid, one in self._patience.items() if uuid in newcomers}
+        self._given_up = {uuid for uuid in self._given_up if uuid in newcomers or self._is_unconnected(uuid)}
+        endangered = [
+            uuid
+            for uuid, needs_from in self._needs_from.items()
+            if 2 * (recent.added_bytes + size - needs_from) > recent.max_size and uuid not in self._given_up
+        ]
+        self._given_up.update(
+            uuid for uuid in endangered if not self._patience_for(uuid, began).lasts([uuid])
+        )
+        return self._recipients.connecting([uuid for uuid in endangered if uuid not in self._given_up])
+
+    def _patience_for(self, uuid: UUID, began: float) -> Patience:
+        if uuid not in self._patience:
+            # Each time counts from `began`, the start of this wait. Otherwise subscribers that enter one after another
+            # could prolong the wait without end.
+            host = self._host
+            self._patience[uuid] = Patience(
+                timeouts.FIRST_SUBSCRIBERS, host.round_trip, host.excuses, since=began
+            )
+        return self._patience[uuid]
 
     def _find(self) -> set[UUID]:
         """Return the unconnected members that may subscribe to a topic with recent `wait=True` messages."""
@@ -101,10 +107,9 @@ class Newcomers:
         wanting = (uuid for uuid in missing if any(self._host.may_want(uuid, name) for name in self._topics))
         return {*wanting, *self._recipients.unheard(self._topics), *self._host.busy_subscribers(self._topics)}
 
-    def _is_still_unreachable(self, uuid: UUID, deadline: float) -> bool:
-        """Return whether a peer that was given up has neither connected nor ended its subscriptions since."""
-        is_given_up = deadline <= self._clock()
-        return is_given_up and self._host.may_subscribe(uuid) and bool(self._recipients.unconnected([uuid]))
+    def _is_unconnected(self, uuid: UUID) -> bool:
+        """Return whether a peer has neither connected nor ended its subscriptions."""
+        return self._host.may_subscribe(uuid) and bool(self._recipients.unconnected([uuid]))
 
 
 async def _enter_own_task() -> None:

@@ -18,6 +18,7 @@ from covey.mesh.topics.log import cursor
 from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing import closing, publication, recipient
+from covey.util.timeouts import Timeout
 from tests.marks import further_seeds_repeat, linux_only
 from tests.mesh.topics.ends import Publisher, protocol_of
 from tests.waiting import until
@@ -234,7 +235,7 @@ async def test_a_frozen_reader_gets_the_whole_queue(subscribe, reader, publisher
 async def test_draining_gives_up_on_a_subscriber_that_makes_no_progress(
     subscribe, reader, publisher, monkeypatch
 ):
-    monkeypatch.setattr(publication, "STALL_TIMEOUT", 0.02)
+    monkeypatch.setattr(publication, "STALL_TIMEOUT", Timeout(0.02, 0))
     await subscribe("t")
     link_of(reader).pause_reading()
     publish_numbers(publisher, "t", 200, 100_000, WAITED)
@@ -248,7 +249,7 @@ async def test_draining_counts_a_subscriber_that_does_not_confirm_what_its_kerne
 ):
     await subscribe("t")
     if is_frozen:
-        monkeypatch.setattr(publication, "STALL_TIMEOUT", 0.02)
+        monkeypatch.setattr(publication, "STALL_TIMEOUT", Timeout(0.02, 0))
         link_of(reader).pause_reading()
     publish_numbers(publisher, "t", 3, 100, WAITED)
     await publisher.drain()
@@ -260,7 +261,7 @@ async def test_draining_counts_a_subscriber_that_does_not_confirm_what_its_kerne
 async def test_a_subscriber_that_fails_to_reconnect_and_then_dies_is_lost_once(
     subscribe, reader, publisher, monkeypatch
 ):
-    monkeypatch.setattr(publication, "STALL_TIMEOUT", 0.02)
+    monkeypatch.setattr(publication, "STALL_TIMEOUT", Timeout(0.02, 0))
     await subscribe("t")
     publish_numbers(publisher, "t", 3, 100, WAITED)
     await reader.close()

@@ -224,13 +224,37 @@ async def test_a_provider_that_leaves_sends_a_large_answer_while_it_makes_progre
     await asyncio.sleep(0.1)
     if is_stalled:
         caller.stop()
-    async with asyncio.timeout(12):
+    async with asyncio.timeout(35 if is_stalled else 12):
         await provider.exit()
     assert ("before its answers have reached 1" in caplog.text) == is_stalled
     if is_stalled:
         calling.cancel()
     else:
         assert len(await calling) == 1_000_000
+
+
+@pytest.mark.parametrize(("count", "size"), [(1, 100), (1, 100_000), (1, 2_000_000), (200, 25_000)])
+@pytest.mark.parametrize("is_suspended", [False, True])
+@simulated
+async def test_a_busy_caller_gets_the_last_answers_of_a_provider_that_leaves(
+    world, caplog, count, size, is_suspended
+):
+    async def render(_call):
+        await asyncio.sleep(1)
+        return bytes(size)
+
+    provider, caller = await start_pair(world, {})
+    await provider.enter(provider.node.serve("render", render, limit=count))
+    calls = [caller.run(caller.node.call("render")) for _ in range(count)]
+    await asyncio.sleep(0.8)
+    if is_suspended:
+        caller.stop()
+        asyncio.get_running_loop().call_later(20, caller.resume)
+    else:
+        caller.block(20)
+    await provider.exit()
+    assert [len(await call) for call in calls] == [size] * count
+    assert caplog.text.count("waiting for 'caller' to receive the last answers") == (size > 100)
 
 
 @simulated

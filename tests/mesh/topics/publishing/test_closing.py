@@ -8,6 +8,12 @@ import pytest
 
 from covey.mesh.topics.publishing import closing
 from covey.messaging.waiting import Pending, WaitQueue
+from covey.util.patience import Patience
+from covey.util.timeouts import Timeout
+
+
+def short_patience():
+    return Patience(Timeout(0.05, 0), lambda _: 0.0)
 
 
 @pytest.fixture(autouse=True)
@@ -26,11 +32,11 @@ async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinite
         return Pending([subscriber], bool)
 
     async with asyncio.timeout(60):
-        await closing.wait_while_progressing(reconnect, 0.05, WaitQueue())
+        await closing.wait_while_progressing(reconnect, short_patience(), WaitQueue())
     assert next(connections) > 0
 
 
 async def test_a_subscriber_that_makes_progress_is_waited_for_beyond_the_stall_timeout():
     polls = iter([[Mock(cursors={}, pipe=Mock(created_at=0))]] * 30 + [[]])
-    await closing.wait_while_progressing(lambda: Pending(next(polls), bool), 0.05, WaitQueue())
+    await closing.wait_while_progressing(lambda: Pending(next(polls), bool), short_patience(), WaitQueue())
     assert list(polls) == []

@@ -1,4 +1,4 @@
-"""Waits for a publisher's events, and looks now and then for the changes that no event reports."""
+"""Waits for events, and looks now and then for the changes that no event reports."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from math import inf
 from typing import Any, Final
 
 from covey.errors import SocketClosed
-from covey.messaging.waiting import Pending, WaitQueue
 from covey.util import timers
+
+from .waiting import Pending, WaitQueue
 
 _PAUSE_SHARE: Final = 1 / 8
 _MAX_PAUSE: Final = 0.1
@@ -35,8 +36,8 @@ class Pauses:
         """Wait until the next check is due, at the latest until a loop time.
 
         Args:
-            pending: the subscribers that the last check has found. An event ends the pause only if none of them
-                remains, because each check visits all subscribers.
+            pending: the items that the last check has found. An event ends the pause only if none of them
+                remains, because each check visits all items.
         """
         now = self._clock()
         pause = max(self._shortest, min(_PAUSE_SHARE * (now - self._began), _MAX_PAUSE))
