@@ -36,6 +36,7 @@ _EXTERNAL_PACKAGES = {*sys.stdlib_module_names, "msgspec", "numpy", "UUID"}
 _UNDOCUMENTED_TYPES = """
     T T_co V J R Arguments Payload MediumName TrustChoice Handler Options NodeOptions PassphraseSource
     Authenticator Medium Security EventStream ChangeStream Pin MemberDocuments Patterns KeyDelivery PortsOption
+    TypeForm Outcome
 """
 nitpick_ignore_regex = [("py:.*", rf"(.*\.)?{name}") for name in _UNDOCUMENTED_TYPES.split()]
 

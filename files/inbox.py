@@ -99,6 +99,9 @@ class FileInbox:
         self._has_changed = asyncio.Event()
         self._stack: AsyncExitStack | None = None
 
+    def __repr__(self) -> str:
+        return f"<covey.FileInbox {self._inbox!r} in {os.fsdecode(self._folder)!r}>"
+
     async def __aenter__(self) -> Self:
         """Settle what a crash has interrupted, and begin to receive.
 

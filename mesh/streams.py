@@ -141,6 +141,9 @@ class EventStream:
         self._last_snapshot = 0
         """The `id` of the `Peer` object in the last change. A reference would keep that object alive."""
 
+    def __repr__(self) -> str:
+        return f"<covey.EventStream of a node, {len(self._queue)} unread>"
+
     @property
     def missed(self) -> int:
         """Number of events that were dropped because this reader was too slow."""

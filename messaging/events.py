@@ -156,6 +156,9 @@ class EventStream:
         self._ended = False
         self.missed = 0
 
+    def __repr__(self) -> str:
+        return f"<covey.EventStream of a socket, {len(self._events)} unread>"
+
     def put(self, event: SocketEvent) -> None:
         """Queue an event, or count it as missed."""
         if len(self._events) >= _QUEUE_LIMIT:

@@ -42,6 +42,7 @@ class Proxy:
     """
 
     def __init__(self, frontend: Socket, backend: Socket, capture: Socket | None = None) -> None:
+        self._kinds = type(frontend).__name__, type(backend).__name__
         self._front = End(frontend)
         self._back = End(backend)
         copies = None if capture is None else End(capture)
@@ -49,6 +50,9 @@ class Proxy:
         outbound = Direction(self._back, self._front, copies)
         self._forwarder = Forwarder(inbound, outbound)
         self._steered = WaitQueue()
+
+    def __repr__(self) -> str:
+        return f"<covey.Proxy between {' and '.join(self._kinds)}>"
 
     def pause(self) -> None:
         """Stop forwarding messages until `resume`."""

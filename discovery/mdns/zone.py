@@ -441,6 +441,10 @@ class AdvertisedService:
         self._service = service
         self._loop: asyncio.AbstractEventLoop | None = None
 
+    def __repr__(self) -> str:
+        service = self.service
+        return f"<covey.AdvertisedService {service.name!r} of type {service.type!r} at port {service.port}>"
+
     @property
     def service(self) -> Service:
         """The service as it is announced now. Its name changes if it is taken on a network that this host joins."""

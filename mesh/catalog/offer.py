@@ -215,6 +215,10 @@ class Offer:
         self._was_entered = False
         self._loop = running_loop()
 
+    def __repr__(self) -> str:
+        state = "up" if self.is_healthy else "down"
+        return f"<covey.Offer of port {self._settings.port} as {self._settings.name!r}, {state}>"
+
     @property
     def tags(self) -> tuple[str, ...]:
         """The port's own tags, including those that its check has set."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf
 from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, overload
+from uuid import uuid4
 
 import msgspec
 
@@ -13,8 +14,8 @@ from covey.system.suspend_clock import boot_time
 from covey.util.values import Value
 
 from ..peer import Peer
-from ..topics.properties import Attributes
-from ..values.codec import decode_value, read_value
+from ..topics.properties import Attributes, encode_properties
+from ..values.codec import decode_value, encode_value, read_value
 
 T_co = TypeVar("T_co", covariant=True, default=Any)
 
@@ -58,6 +59,26 @@ class Call(Value, Generic[T_co], dict=True):
     and must not affect comparisons."""
     _value: ClassVar[Any] = msgspec.UNSET
     """The converted request, set on each call of a service that has `type=`."""
+
+    @staticmethod
+    def of[V](
+        value: V, *, service: str = "test", caller: str = "test", properties: Mapping[str, str] | None = None
+    ) -> Call[V]:
+        """Return a call with this request, to test a handler without nodes. The call has no timeout.
+
+        Args:
+            value: the request, as the handler gets it from `Call.value`.
+            service: the name of the called service.
+            caller: the name of `Call.peer`.
+            properties: as for `Node.call`.
+
+        Raises:
+            TypeError: the value cannot be encoded.
+        """
+        encoding, data = encode_value(value)
+        call: Call[V] = Call(Peer(uuid4(), caller, ""), service, data, encoding)
+        call.__dict__.update(_value=value, _state=CallState(properties=encode_properties(properties)))
+        return call
 
     @property
     def properties(self) -> Mapping[str, str]:

@@ -32,6 +32,22 @@ def test_a_loop_can_be_the_running_one_without_running():
     assert running_loop() is internals.running_loop_or_none() is None
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_a_worker_of_multiprocessing_knows_when_it_imports_the_main_module(tmp_path, method):
+    program = tmp_path / "program.py"
+    program.write_text(
+        "import multiprocessing, sys\n"
+        "from covey.util.internals import is_multiprocessing_importing_main as is_importing\n"
+        "at_import = is_importing()\n"
+        "def states(): return at_import, is_importing()\n"
+        "if __name__ == '__main__':\n"
+        "    with multiprocessing.get_context(sys.argv[1]).Pool(1) as pool: print(states(), pool.apply(states))\n"
+    )
+    output = subprocess.check_output([sys.executable, program, method], env=environment(), text=True)
+    assert output == "(False, False) (True, False)\n"
+
+
 async def test_a_task_can_stop_being_the_current_one():
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     internals.leave_task(loop, task)

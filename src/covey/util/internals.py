@@ -183,3 +183,12 @@ def call_at_end_of_child[T](owner: T, function: Callable[[T], object]) -> None:
     add_finalizer(owner)
     # A child of a fork server imports the main module, and then discards all finalizers.
     util.register_after_fork(owner, add_finalizer)
+
+
+# -- multiprocessing
+
+
+def is_multiprocessing_importing_main() -> bool:
+    """Return whether this is a new process of `multiprocessing` that is importing its parent's main module."""
+    processes = sys.modules.get("multiprocessing.process")
+    return processes is not None and getattr(processes.current_process(), "_inheriting", False)

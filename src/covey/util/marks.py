@@ -1,12 +1,14 @@
 """Marks that tell `covey.blocking` what to wrap, and which methods need more than a plain wrapper.
 
-They change nothing for asyncio programs.
+For asyncio programs, they only improve the errors for a wrong `await` or `for`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Literal
+
+from covey.util.misuse import refuse_await, refuse_plain_loop
 
 Role = Literal[
     "sends",
@@ -36,6 +38,11 @@ FastPath = Literal[
 
 def asynchronous[T](target: T) -> T:
     """Mark a public function or class that needs the event loop. Subclasses inherit the mark."""
+    # These methods are added here, where type checkers do not see them and so still reject their use.
+    if isinstance(target, type):
+        _mark(target, "__await__", refuse_await)
+    if hasattr(target, "__anext__"):
+        _mark(target, "__getitem__", refuse_plain_loop)
     return _mark(target, "_needs_loop", value=True)
 
 

@@ -11,6 +11,15 @@ import msgspec
 if TYPE_CHECKING:
     import dataclasses
 
+_MAX_FIELD_LENGTH = 200
+"""The maximum number of characters for each field in `repr`, so that a large value does not flood a log."""
+
+
+def brief(value: object, limit: int = _MAX_FIELD_LENGTH) -> str:
+    """Return the `repr` of a value as one line of at most `limit` characters."""
+    text = " ".join(repr(value).splitlines())
+    return text if len(text) <= limit else f"{text[: limit - 3]}..."
+
 
 @cache
 def _dataclass_fields(cls: type[msgspec.Struct]) -> dict[str, dataclasses.Field[Any]]:
@@ -67,5 +76,5 @@ class Value(msgspec.Struct, frozen=True, metaclass=_ValueType):
         ]
 
     def __repr__(self) -> str:
-        inside = ", ".join(f"{name}={value!r}" for name, value in self.__rich_repr__())
+        inside = ", ".join(f"{name}={brief(value)}" for name, value in self.__rich_repr__())
         return f"{type(self).__qualname__}({inside})"
