@@ -11,6 +11,7 @@ from covey.options import Option, OptionHolder
 from covey.security.commands import encode_metadata
 from covey.transports.registry import stream_transport
 from covey.transports.transport import StreamOptions
+from covey.util.redaction import without_password
 
 from .pipe import Limits
 
@@ -236,7 +237,7 @@ class SocketOptions(OptionHolder):
             try:
                 stream_transport("tcp://*").check(f"tcp://{self.socks_proxy}", for_bind=False)
             except EndpointError as error:
-                reason = f"{self.socks_proxy!r} is not HOST:PORT: {error.reason}"
+                reason = f"{without_password(self.socks_proxy)!r} is not HOST:PORT: {error.reason}"
                 raise OptionError("socks_proxy", reason) from error
 
     def stream_options(self) -> StreamOptions:

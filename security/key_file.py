@@ -41,6 +41,10 @@ def read_key_file(
     Raises KeyFileError if the file is missing, unreadable, too large, unsafe, or not a regular text file.
     """
     name = os.fspath(path)
+    if mark and f"{mark} " in name and not os.path.lexists(name):
+        raise KeyFileError(
+            "the given path", "is the text of a secret", "save that in a file, and name the file"
+        )
     try:
         # O_NONBLOCK: a FIFO in the file's place must not make us wait for a writer.
         descriptor = open_for_reading(name, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0))

@@ -27,6 +27,7 @@ from typing import ClassVar, Protocol
 
 from msgspec import field
 
+from covey.util.redaction import name_of
 from covey.util.values import Value
 
 BufferFactory = Callable[[int], memoryview]
@@ -100,6 +101,11 @@ class Authenticator(Protocol):
     ) -> AuthenticationReply | Awaitable[AuthenticationReply]:
         """Return the verdict, or an awaitable that yields it."""
         ...
+
+
+def describe_authenticator(authenticator: Authenticator | None) -> str:
+    """Return what a `repr` shows of an authenticator, without the passwords that it may contain."""
+    return "None" if authenticator is None else f"<{name_of(authenticator)}>"
 
 
 class Mechanism(ABC):

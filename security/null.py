@@ -9,7 +9,7 @@ from covey.util.marks import built_in
 
 from .commands import READY, decode_metadata, encode_metadata, make_command
 from .handshake import CommandHandshake
-from .mechanism import Authenticator, MechanismState
+from .mechanism import Authenticator, MechanismState, describe_authenticator
 
 
 @built_in
@@ -32,7 +32,9 @@ class Null:
         return NullMechanism(metadata, uses_authenticator=self.authenticator is not None)
 
     def __repr__(self) -> str:
-        return "Null()" if self.authenticator is None else f"Null({self.authenticator!r})"
+        return (
+            "Null()" if self.authenticator is None else f"Null({describe_authenticator(self.authenticator)})"
+        )
 
 
 _MAX_EARLY_BYTES = 128 * 1024

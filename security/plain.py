@@ -18,7 +18,7 @@ from covey.util.marks import built_in
 
 from .commands import HELLO, INITIATE, READY, WELCOME, decode_metadata, encode_metadata, make_command
 from .handshake import CommandHandshake
-from .mechanism import Authenticator
+from .mechanism import Authenticator, describe_authenticator
 from .tracebacks import scrub_traceback
 
 _MAX_FIELD_LENGTH = 255
@@ -79,7 +79,7 @@ class PlainServer:
         return PlainServerMechanism(metadata)
 
     def __repr__(self) -> str:
-        return f"PlainServer({self.authenticator!r})"
+        return f"PlainServer({describe_authenticator(self.authenticator)})"
 
 
 class PlainClientMechanism(CommandHandshake):

@@ -152,6 +152,11 @@ def group_name(gid: int) -> str:
     return str(gid)
 
 
+def is_personal_group(user: Account) -> bool:
+    """Whether a user's primary group is meant for that user alone, unlike `users` or `staff`."""
+    return group_name(user.gid) in (user.name, str(user.uid))
+
+
 def is_in_group(uid: int, gid: int) -> bool:
     """Whether the user database lists a user in a group."""
     if sys.platform == "win32":

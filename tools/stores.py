@@ -17,6 +17,7 @@ from covey.security.member_files import (
     Store,
     has_system_store,
     modes_in,
+    sharing_command,
     stores,
     system_store,
     user_store,
@@ -99,4 +100,5 @@ def _readers(folder: str, gid: int) -> str:
     if gid == 0:
         return f"only root can use it; to share it with a group: sudo chgrp -R GROUP {shell_command(folder)}"
     group = shell_command(group_name(gid))
-    return f"root and the group {group} can use it; to add an account: sudo usermod -aG {group} USER"
+    _, command = sharing_command(folder, gid, "USER")
+    return f"root and the group {group} can use it; to add an account: {command}, then log in again"

@@ -70,6 +70,12 @@ class EtcdStore(Value):
     def __post_init__(self) -> None:
         if isinstance(self.endpoints, str):
             force_setattr(self, "endpoints", (self.endpoints,))
+        # A password may contain commas, so this check precedes the splitting.
+        if "@" in (joined := ",".join(self.endpoints)):
+            raise EndpointError(
+                f"...@{joined.rpartition('@')[2]}",
+                "an etcd endpoint cannot contain credentials; set COVEY_ETCD_USER and COVEY_ETCD_PASSWORD",
+            )
         written = [url for several in self.endpoints for url in several.split(",") if url.strip()]
         if not written:
             raise OptionError("etcd", "must name at least one endpoint")
@@ -94,15 +100,16 @@ def _url(text: str, *, tls: bool) -> str:
     url = text.strip().rstrip("/")
     if "://" not in url:
         url = f"{'https' if tls else 'http'}://{url}"
+    shown = re.sub(r"\?.*", "?...", text)  # A query may contain a password.
+    invalid = EndpointError(shown, "an etcd endpoint must be http://HOST:PORT or https://HOST:PORT")
     try:
         parts = urlsplit(url)
         host = parts.hostname
         port = parts.port or _PORT
     except ValueError:
-        raise EndpointError(text, "an etcd endpoint must be http://HOST:PORT or https://HOST:PORT") from None
-    has_extras = parts.path or parts.username or parts.query
-    if parts.scheme not in ("http", "https") or not host or has_extras:
-        raise EndpointError(text, "an etcd endpoint must be http://HOST:PORT or https://HOST:PORT")
+        raise invalid from None
+    if parts.scheme not in ("http", "https") or not host or parts.path or parts.query:
+        raise invalid
     if ":" in host:
         host = f"[{host}]"
     return f"{parts.scheme}://{host}:{port}"

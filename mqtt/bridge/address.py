@@ -6,6 +6,7 @@ from urllib.parse import unquote, urlsplit
 
 from covey.errors import OptionError
 from covey.util.logs import get_logger
+from covey.util.redaction import without_password
 from covey.util.values import Value
 
 _log = get_logger(__name__)
@@ -38,8 +39,7 @@ class BrokerAddress(Value):
         except ValueError:
             is_valid = False
         if not is_valid:
-            _, at, rest = url.rpartition("@")
-            shown = f"...@{rest}" if at else rest  # The URL may contain a password.
+            shown = without_password(url)
             raise OptionError("broker", f"must be mqtt://HOST[:PORT] or mqtts://USER@HOST; got {shown!r}")
         is_encrypted = parts.scheme == "mqtts"
         user = unquote(parts.username) if parts.username else None

@@ -80,6 +80,8 @@ class Will(Value):
 class ConnectRequest(Value):
     """A decoded CONNECT packet."""
 
+    _hidden_fields = frozenset({"password"})
+
     version: int
     client: str
     """The client identifier; empty to have one assigned."""

@@ -9,6 +9,7 @@ from covey.errors import HandshakeFailed, OptionError
 from covey.util.marks import built_in
 
 from ..handshake import PendingHandshakes
+from ..mechanism import describe_authenticator
 from .certificate import decode_public_key
 from .keys import CurveKeys, checked_keys
 
@@ -98,7 +99,7 @@ class CurveServer:
         return self._new(self.keys, metadata, uses_authenticator=self.authenticator is not None)
 
     def __repr__(self) -> str:
-        return f"CurveServer({self.keys!r}, authenticator={self.authenticator!r})"
+        return f"CurveServer({self.keys!r}, authenticator={describe_authenticator(self.authenticator)})"
 
 
 @built_in

@@ -21,6 +21,7 @@ import re
 from functools import lru_cache
 
 from covey.errors import EndpointError
+from covey.util.redaction import without_password
 from covey.util.values import Value
 
 _MAX_ENDPOINT_LENGTH = 1024
@@ -180,9 +181,13 @@ def parse_tcp(endpoint: str, *, for_bind: bool) -> TcpAddress:
     """
     scheme, address = split_endpoint(endpoint)
     if scheme != "tcp":
-        raise EndpointError(endpoint[:_MAX_ENDPOINT_LENGTH], "it does not begin with tcp://")
+        raise EndpointError(
+            without_password(endpoint)[:_MAX_ENDPOINT_LENGTH], "it does not begin with tcp://"
+        )
     if len(endpoint) > _MAX_ENDPOINT_LENGTH:
-        raise EndpointError(f"{endpoint[:40]}...", f"it has more than {_MAX_ENDPOINT_LENGTH} characters")
+        raise EndpointError(
+            f"{without_password(endpoint)[:40]}...", f"it has more than {_MAX_ENDPOINT_LENGTH} characters"
+        )
     source_text, separator, target = address.rpartition(";")
     if separator and for_bind:
         raise EndpointError(endpoint, "a source address is valid only for connect")

@@ -48,6 +48,7 @@ from errno import EINVAL
 from typing import Any
 
 from .util.escaping import printable
+from .util.redaction import without_password
 
 __all__ = [
     "AuthenticationFailed",
@@ -118,8 +119,11 @@ class EndpointError(UsageError):
     """An endpoint that is invalid, or that this socket cannot use. `errno` is the number that libzmq would report."""
 
     def __init__(self, endpoint: str, reason: str, errno: int = EINVAL) -> None:
-        super().__init__(f"{endpoint!r}: {reason}")
-        self.endpoint = endpoint
+        shown = without_password(endpoint)
+        if shown != endpoint:  # The given reason may quote the password as a host or a port.
+            reason = "an address cannot contain a user and a password"
+        super().__init__(f"{shown!r}: {reason}")
+        self.endpoint = shown
         self.reason = reason
         self.errno = errno
 

@@ -114,7 +114,9 @@ class Option[T]:
         try:
             converted = _CONVERTERS[type(self.default)](value)
         except TypeError as error:
-            raise OptionError(self.name, f"{error}; got {value!r}") from None
+            # Only numbers and switches are quoted, because text may be a password.
+            shown = repr(value) if isinstance(self.default, int) else type(value).__name__
+            raise OptionError(self.name, f"{error}; got {shown}") from None
         sized = isinstance(converted, (bytes, str, dict))
         measure = len(cast("bytes", converted)) if sized else cast("int", converted)
         what = "length" if sized else "value"

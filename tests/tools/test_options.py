@@ -62,6 +62,14 @@ def test_the_environment_supplies_defaults(monkeypatch: pytest.MonkeyPatch) -> N
     assert (options.mesh, options.trust.secret_file, options.interfaces) == ("other", "s", ("a", "b"))
 
 
+@pytest.mark.parametrize("option", ["--secret-file", "--authority", "--pinned"])
+def test_the_open_mode_overrides_credentials_only_if_they_are_variables(monkeypatch, option) -> None:
+    monkeypatch.setenv("COVEY_SECRET_FILE", "s")
+    assert options_of("--trust", "open").trust.chosen_mode() == "open"
+    with pytest.raises(AssertionError, match=f"Error: --trust open contradicts {option}"):
+        options_of("--trust", "open", option, "path")
+
+
 def test_trust_on_the_command_line_overrides_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COVEY_SECRET_FILE", "s")
     monkeypatch.setenv("COVEY_TRUST", "secret")

@@ -85,7 +85,7 @@ def _check_type(number: int, value: Any) -> None:
     except ValueError:
         wants_bytes = False  # An option from a later version is treated as a number.
     if wants_bytes and not isinstance(value, bytes):
-        raise TypeError(f"expected bytes, got: {value!r}")
+        raise TypeError(f"expected bytes, got: {type(value).__name__}")  # The value may be a password.
     if not wants_bytes and not isinstance(value, int):
         raise TypeError(f"expected int, got: {value!r}")
 

@@ -251,3 +251,17 @@ def test_admitting_a_client_again_says_how_to_end_its_earlier_password(covey: Co
     assert "stays valid" in second.errors
     covey(*shlex.split(second.errors.partition("revoke it: covey ")[2].splitlines()[0]))
     assert states(covey) == ["revoked", "valid"]
+
+
+@pytest.mark.parametrize(
+    "kind", [("--mqtt", "thermo"), ("m/key", "--name", "thermo")], ids=["mqtt", "libzmq"]
+)
+@pytest.mark.parametrize("option", [None, "publish", "subscribe", "call"])
+def test_a_guest_that_is_given_a_permission_gets_no_others(covey: Covey, lab: Path, kind, option) -> None:
+    covey("join", "request", "--dir", "m")
+    options = (f"--{option}", "temp/**") if option else ()
+    permissions = covey("authority", "admit", *kind, *options, "--json").fields["permissions"]
+    assert covey("authority", "renew", "thermo", "--json").fields["permissions"] == permissions
+    if option:
+        assert permissions.pop(option) == ["temp/**"]
+    assert all(patterns == ([] if option else "everything") for patterns in permissions.values())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from pathlib import Path
 
@@ -83,9 +84,14 @@ def test_the_machines_membership_is_readable_by_one_group_whatever_the_umask(
     previous = os.umask(0o077)
     try:
         with machine.sudo():
-            assert "usermod -aG" in command(f"invite --new --system {option}")
+            invited = command(f"invite --new --system {option}")
     finally:
         os.umask(previous)
+    with machine.user(2000):
+        refused = command("status")
+    for advice in (invited, refused):
+        assert set(re.findall(r"usermod -aG (\w+)", advice)) == {"covey"}
+        assert ("chgrp -R covey" in advice) == (group != GROUP)
     paths = [machine.system, machine.system / "covey", machine.system / "covey/secret"]
     assert [*map(access, paths)] == [(0, 0, 0o755), (0, group, 0o2750), (0, group, 0o440)]
 
