@@ -30,6 +30,8 @@ class Exited(Value):
 
     peer: Peer
     reason: ExitReason
+    failed: bool = False
+    """Whether the peer said that its program ends because of an exception. A killed program says nothing."""
 
 
 class Evasive(Value):

@@ -34,6 +34,18 @@ def is_failure(error: BaseException | None) -> bool:
     return isinstance(error, Exception)
 
 
+def is_crash(error: BaseException | None) -> bool:
+    """Return whether a block that ends with this exception belongs to a program that dies of it.
+
+    Unlike in `is_failure`, neither a signal nor `sys.exit` counts, because somebody wanted that end.
+    """
+    if any(stop.received for stop in _active):
+        return False
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_crash, error.exceptions))
+    return isinstance(error, Exception) and not _comes_from_handler(error)
+
+
 def is_normal_end(error: BaseException | None) -> bool:
     """Return whether a block that ends with this exception has finished its work, and nobody has told it to stop."""
     if any(stop.received for stop in _active):

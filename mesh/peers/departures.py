@@ -183,6 +183,11 @@ class Departures:
         if (record := self._records.get(uuid)) is not None:
             record.leaving.has_ended_topics = True
 
+    def program_failed(self, uuid: UUID) -> None:
+        """Note a peer's statement that its program has failed, which its exit will report."""
+        if (record := self._records.get(uuid)) is not None:
+            record.leaving.has_failed = True
+
     def entered(self, record: PeerRecord, now: float) -> None:
         """Verify the goodbye of a new peer if that has arrived already."""
         if record.uuid in self._early:

@@ -23,6 +23,11 @@ class MembershipHost:
     clock: Callable[[], float]
     """Returns monotonic seconds."""
 
+    @property
+    def program(self) -> str:
+        """This node's value of `HEADER_PROGRAM`."""
+        return ""
+
     def wall_offset(self) -> float:
         """Return Unix time minus the clock."""
         return 0.0

@@ -16,7 +16,7 @@ from covey.errors import EndpointError
 from covey.util.bounded import BoundedTable
 from covey.util.values import Value
 
-from ..headers import HEADER_MESH, HEADER_TOPICS, IDENTITY_PREFIX
+from ..headers import HEADER_MESH, HEADER_PROGRAM, HEADER_TOPICS, IDENTITY_PREFIX
 from ..medium import ClusterEndpoints
 
 SMALL_HELLO = 4096
@@ -48,6 +48,8 @@ class OwnNode(Value):
     """The port of the publisher (XPUB)."""
     headers: dict[str, str] = field(default_factory=dict)
     """The headers of this node's HELLO. A protected node adds some while it runs."""
+    program: str = ""
+    """The value of `HEADER_PROGRAM`, which only covey nodes get."""
     secret: bool = False
     cluster: ClusterEndpoints | None = None
     """The endpoints for peers in the same TIPC cluster; None outside of one."""
@@ -77,9 +79,11 @@ class OwnNode(Value):
             return self.cluster.mailbox
         return self._at(endpoint, self.port)
 
-    def headers_towards(self, endpoint: str) -> dict[str, str]:
+    def headers_towards(self, endpoint: str, *, runs_covey: bool = False) -> dict[str, str]:
         """Return our HELLO headers for the peer at `endpoint`."""
         headers = {**self.headers, HEADER_MESH: self.mesh}
+        if runs_covey and self.program:
+            headers[HEADER_PROGRAM] = self.program
         if self.cluster is not None and endpoint.startswith(TIPC):
             headers[HEADER_TOPICS] = self.cluster.topics
         elif self.topics_port is not None:

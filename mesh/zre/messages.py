@@ -137,6 +137,8 @@ class Goodbye(Value):
     """The sender is leaving the network."""
 
     id: ClassVar[int] = 10
+    has_failed: bool = False
+    """Whether an exception has ended the sender's program. Only covey nodes are told."""
 
 
 class IndirectProbe(Value):
@@ -211,6 +213,8 @@ def _encode_fields(message: Message) -> bytes:
             return bytes((flag,))
         case PingOk(echo=echo) if echo is not None:
             return echo.to_bytes(2)
+        case Goodbye(has_failed=True):
+            return b"\1"
         case IndirectProbe(uuid=node):
             return node.bytes
         case IndirectAck(uuid=node, age=age):
@@ -248,10 +252,10 @@ def _decode_hello(fields: Fields) -> Hello:
     return Hello(endpoint, groups, status, name, headers, session, heard, has_no_subscriptions, abandoned)
 
 
-def _decode_ping(fields: Fields) -> Ping:
+def _decode_flag(fields: Fields) -> bool | None:
     # The frame may end with the four bytes of the session number, so the optional flag is detected by the length.
     has_flag = fields.left in (1, 1 + _U32.size)
-    return Ping(fields.number(1) == 1) if has_flag else Ping()
+    return fields.number(1) == 1 if has_flag else None
 
 
 def _decode_ping_ok(fields: Fields) -> PingOk:
@@ -264,11 +268,11 @@ _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
     ShoutMessage.id: lambda fields, content: ShoutMessage(fields.text(), content),
     Join.id: lambda fields, content: Join(fields.text(), fields.number(1)),
     Leave.id: lambda fields, content: Leave(fields.text(), fields.number(1)),
-    Ping.id: lambda fields, content: _decode_ping(fields),
+    Ping.id: lambda fields, content: Ping(_decode_flag(fields)),
     PingOk.id: lambda fields, content: _decode_ping_ok(fields),
     ELECT: lambda fields, content: Election(ELECT, fields.text(), fields.text()),
     LEADER: lambda fields, content: Election(LEADER, fields.text(), fields.text()),
-    Goodbye.id: lambda fields, content: Goodbye(),
+    Goodbye.id: lambda fields, content: Goodbye(bool(_decode_flag(fields))),
     IndirectProbe.id: lambda fields, content: IndirectProbe(UUID(bytes=fields.take(16))),
     IndirectAck.id: lambda fields, content: IndirectAck(UUID(bytes=fields.take(16)), fields.number(4) / 1000),
 }

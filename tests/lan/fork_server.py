@@ -134,6 +134,7 @@ def become(request, descriptors):
 
 def run(arguments):
     """Do what `python ARGUMENTS` does."""
+    sys.orig_argv[1:] = arguments
     if arguments[0] == "-P":
         first, *arguments = arguments[1:]
     else:

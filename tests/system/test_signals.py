@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from covey.system.signals import StopSignals, is_normal_end
+from covey.system.signals import StopSignals, is_crash, is_normal_end
 
 pytestmark = pytest.mark.newest_python
 
@@ -52,3 +52,27 @@ def test_an_exit_from_the_handler_of_a_signal_is_no_normal_end():
         assert not is_normal_end(raised.value)
     finally:
         signal.signal(signal.SIGTERM, previous)
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (RuntimeError(), True),
+        (BaseExceptionGroup("", [asyncio.CancelledError(), OSError()]), True),
+        (None, False),
+        (SystemExit(1), False),
+        (KeyboardInterrupt(), False),
+        (asyncio.CancelledError(), False),
+    ],
+)
+def test_only_an_exception_is_a_crash(error, expected):
+    assert is_crash(error) is expected
+
+
+async def test_an_exception_after_sigterm_is_no_crash():
+    async def main():
+        stop(signal.SIGTERM)
+        return is_crash(RuntimeError())
+
+    with StopSignals([]) as stop:
+        assert not await stop.run(main())

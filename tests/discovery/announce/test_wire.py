@@ -144,7 +144,7 @@ def test_a_report_survives_a_round_trip(suspicion: Suspicion) -> None:
     assert decode_report(encode_reference(UUID(int=7).bytes, suspicion.value)) == (UUID(int=7), suspicion)
 
 
-@pytest.mark.parametrize("content", [bytes(19), bytes(19) + b"\x02"], ids=["short", "unknown suspicion"])
+@pytest.mark.parametrize("content", [bytes(19), bytes(19) + b"\x03"], ids=["short", "unknown suspicion"])
 def test_a_malformed_report_is_refused(content: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_report(content)

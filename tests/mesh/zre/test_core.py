@@ -6,8 +6,9 @@ import random
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
-from covey.discovery.sighting import Sighting
+from covey.discovery.sighting import Sighting, new_uuid
 from covey.mesh.events import Entered, Evasive, Event, Exited, Joined, Left, Shout, Whisper
 from covey.mesh.medium import ClusterEndpoints
 from covey.mesh.peer import Liveness
@@ -547,6 +548,17 @@ def test_other_meshes_are_ignored_and_plain_zre_is_not() -> None:
     assert a.names() == set()
     a.core.connector.established(zyre, net.now)
     assert a.names() == {"zyre"}
+
+
+@pytest.mark.parametrize("runs_covey", [True, False])
+def test_only_a_covey_node_is_told_the_program(runs_covey: bool) -> None:
+    a, _b, net = two()
+    a.core.outbound.own = replace(a.core.outbound.own, program="9f3c 1 attic")
+    a.core.sighting(
+        Sighting(new_uuid(bytes) if runs_covey else UUID(int=9), "beacon", "tcp://10.0.0.9:1"), net.now
+    )
+    _, send = drain(a)
+    assert (b"attic" in send.frames[0]) is runs_covey
 
 
 def test_a_flood_of_sightings_is_bounded_and_spares_live_peers() -> None:

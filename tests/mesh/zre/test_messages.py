@@ -43,6 +43,7 @@ EVERY_MESSAGE: list[Message] = [
     Election(8, "g", "F" * 32),
     Election(9, "g", "0" * 32),
     Goodbye(),
+    Goodbye(has_failed=True),
     IndirectProbe(UUID(int=7)),
     IndirectAck(UUID(int=7), 1.25),
 ]
