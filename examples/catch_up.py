@@ -86,6 +86,7 @@ async def main(path):
                 progress = await read_history(node, database, progress)
 
 
-if len(sys.argv) != 2:
-    sys.exit("Name the consumer's database, as in: python examples/catch_up.py readings.db")
-covey.run(main(sys.argv[1]))
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit("Name the consumer's database, as in: python examples/catch_up.py readings.db")
+    covey.run(main(sys.argv[1]))

@@ -36,4 +36,5 @@ async def main():
                     print(f"changed: {label(instance)}: {state}", flush=True)
 
 
-covey.run(main())
+if __name__ == "__main__":
+    covey.run(main())

@@ -44,6 +44,9 @@ async def main(name, model):
             await offer.set_tags(properties())
 
 
-if len(sys.argv) != 3:
-    sys.exit("Give the instrument a name and a model, as in: python examples/instrument.py scope-1 DS1054")
-covey.run(main(*sys.argv[1:]))
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit(
+            "Give the instrument a name and a model, as in: python examples/instrument.py scope-1 DS1054"
+        )
+    covey.run(main(*sys.argv[1:]))

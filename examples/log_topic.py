@@ -24,12 +24,13 @@ class TopicHandler(logging.Handler):
             self.handleError(record)
 
 
-with covey.Node("pump") as node:
-    handler = TopicHandler(node)
-    logging.basicConfig(level=logging.INFO, handlers=[logging.StreamHandler(), handler])
-    try:
-        while True:
-            logging.info("the pressure is normal")
-            time.sleep(1)
-    finally:
-        logging.getLogger().removeHandler(handler)
+if __name__ == "__main__":
+    with covey.Node("pump") as node:
+        handler = TopicHandler(node)
+        logging.basicConfig(level=logging.INFO, handlers=[logging.StreamHandler(), handler])
+        try:
+            while True:
+                logging.info("the pressure is normal")
+                time.sleep(1)
+        finally:
+            logging.getLogger().removeHandler(handler)

@@ -35,4 +35,5 @@ async def main():
             logging.getLogger().removeHandler(handler)
 
 
-covey.run(main())
+if __name__ == "__main__":
+    covey.run(main())

@@ -11,9 +11,6 @@ from PySide6.QtWidgets import QApplication, QLabel
 
 import covey.blocking as covey
 
-app = QApplication(sys.argv)
-label = QLabel("Waiting for a sensor")
-label.show()
 newest = {}
 
 
@@ -26,15 +23,19 @@ def refresh():
         label.setText("\n".join(f"{topic}: {text}" for topic, text in readings.items()))
 
 
-timer = QTimer()
-timer.timeout.connect(refresh)
-timer.start(50)
-signal.signal(signal.SIGTERM, lambda *_: app.exit(143))
-signal.signal(signal.SIGINT, lambda *_: app.exit(130))
+if __name__ == "__main__":
+    app = QApplication(sys.argv)
+    label = QLabel("Waiting for a sensor")
+    label.show()
+    timer = QTimer()
+    timer.timeout.connect(refresh)
+    timer.start(50)
+    signal.signal(signal.SIGTERM, lambda *_: app.exit(143))
+    signal.signal(signal.SIGINT, lambda *_: app.exit(130))
 
-with covey.Node("display") as node:
-    node.last_words("display/status", "offline", always=True)
-    node.publish("display/status", "online", keep=True)
-    node.subscribe("temp/", latest=True).on_message(store)
-    status = app.exec()
-sys.exit(status)
+    with covey.Node("display") as node:
+        node.last_words("display/status", "offline", always=True)
+        node.publish("display/status", "online", keep=True)
+        node.subscribe("temp/", latest=True).on_message(store)
+        status = app.exec()
+    sys.exit(status)

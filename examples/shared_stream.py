@@ -33,6 +33,9 @@ async def main(role):
                         print("perhaps not stored:", *result.job, result.error, flush=True)
 
 
-if sys.argv[1:] not in (["work"], ["feed"]):
-    sys.exit("Give a role: python examples/shared_stream.py work, and in another terminal the same with feed")
-covey.run(main(sys.argv[1]))
+if __name__ == "__main__":
+    if sys.argv[1:] not in (["work"], ["feed"]):
+        sys.exit(
+            "Give a role: python examples/shared_stream.py work, and in another terminal the same with feed"
+        )
+    covey.run(main(sys.argv[1]))

@@ -46,6 +46,7 @@ async def main(name):
             event = await anext(events)
 
 
-if len(sys.argv) != 2:
-    sys.exit("Give each controller its own name, as in: python examples/standby.py controller-1")
-covey.run(main(sys.argv[1]))
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit("Give each controller its own name, as in: python examples/standby.py controller-1")
+    covey.run(main(sys.argv[1]))

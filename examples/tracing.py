@@ -36,6 +36,7 @@ async def main(role):
                 await node.call("measure", properties=properties)
 
 
-if sys.argv[1:] not in (["serve"], ["call"]):
-    sys.exit("Give a role: python examples/tracing.py serve, and in another terminal the same with call")
-covey.run(main(sys.argv[1]))
+if __name__ == "__main__":
+    if sys.argv[1:] not in (["serve"], ["call"]):
+        sys.exit("Give a role: python examples/tracing.py serve, and in another terminal the same with call")
+    covey.run(main(sys.argv[1]))

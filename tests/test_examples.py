@@ -107,6 +107,16 @@ async def test_the_documented_sealed_group_programs_run(lan: LanFactory) -> None
 
 
 @pytest.mark.lan
+async def test_the_weather_reaches_every_listener_by_pgm(lan: LanFactory) -> None:
+    publisher, *others = lan(hosts=3).hosts
+    command = [sys.executable, str(EXAMPLES / "pgm_weather.py")]
+    listeners = [await host.start([*command, "listen"]) for host in others]
+    await publisher.start([*command, "publish"])
+    for listener in listeners:
+        assert (await listener.readline(timeout=60)).startswith("weather: ")
+
+
+@pytest.mark.lan
 async def test_the_display_shows_sensor_readings(lan: LanFactory, tmp_path: Path) -> None:
     first, second = lan(hosts=2).hosts
     secret = tmp_path / "lab.secret"

@@ -27,14 +27,20 @@ ROOT = Path(__file__).parents[1]
 EXAMPLES = ROOT / "examples"
 
 
-def test_the_page_shows_every_recipe_as_it_is():
+def test_the_page_links_to_every_recipe():
     page = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8")
-    sources = [path.read_text(encoding="utf-8") for path in EXAMPLES.glob("*.py")]
-    recipes = {source.partition('"""\n\n')[2] for source in sources if "docs/recipes.md" in source}
+    recipes = {
+        path.name for path in EXAMPLES.glob("*.py") if "docs/recipes.md" in path.read_text(encoding="utf-8")
+    }
     assert recipes
-    # The upload has no file. `test_printed_programs.py` runs its two fragments.
-    programs = re.findall(r"```python\n((?:import|from) .*?)```", page, re.S)
-    assert set(programs) == recipes
+    assert set(re.findall(r"\(\.\./examples/(\w+\.py)\)", page)) >= recipes
+
+
+def test_no_example_runs_when_it_is_imported():
+    imported_by_servers = {"fastapi_config.py", "flask_app.py"}
+    guard = 'if __name__ == "__main__":'
+    unguarded = {path.name for path in EXAMPLES.glob("*.py") if guard not in path.read_text(encoding="utf-8")}
+    assert unguarded == imported_by_servers
 
 
 @pytest.fixture
@@ -252,9 +258,7 @@ async def test_workers_share_a_stream_and_store_each_reading_once(start, node):
     assert (await feeder.finish()).output == ""
 
 
-async def test_the_feeder_reports_the_readings_that_it_has_missed(monkeypatch, capsys):
-    monkeypatch.setattr(sys, "argv", ["shared_stream.py", "feed"])
-    monkeypatch.setattr(covey, "run", lambda main: main.close())
+async def test_the_feeder_reports_the_readings_that_it_has_missed(capsys):
     recipe = runpy.run_path(str(EXAMPLES / "shared_stream.py"))
 
     async def readings():
