@@ -2,9 +2,10 @@
 
 `docs/internals/wire/files.md` describes the protocol and the stored files. The modules are::
 
-    both ends       manifest, wire, calls, block_sets; trees and worker for the disk
+    both ends       manifest, wire, calls, block_sets, exclusions; trees, known_hashes and worker for the disk
     the sender      sending, with source, roster, scheduler and wave
-    a receiver      inbox and download for the network; store, changes, staging, swap and state for the disk
+    a receiver      inbox and download for the network; store, listing, changes, staging, journal, update
+                    and state for the disk
 """
 
 # ruff: noqa: I001 - one import per module, not per name

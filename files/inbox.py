@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Final, Self
 from uuid import UUID
@@ -36,7 +36,7 @@ _MAX_FETCHES: Final = 256
 _MAX_UNREAD: Final = 1000
 _TIDY_INTERVAL: Final = 3600.0
 _CLOSING_TIME: Final = 3.0
-"""Seconds for which a closing inbox waits for its disk. The next start settles a swap that takes longer."""
+"""Seconds without progress after which a closing inbox leaves a begun update to the next start."""
 
 
 class Arrival(Value):
@@ -94,7 +94,8 @@ class FileInbox:
         self._inbox = inbox
         self._id = ""
         self._downloads: dict[tuple[UUID, str], Download] = {}
-        self._closing: set[asyncio.Future[None]] = set()
+        self._closing: dict[asyncio.Future[None], Callable[[], float]] = {}
+        """The ends of threads that may be in an update, each with the seconds for which it has been stalled."""
         self._arrivals: deque[Arrival] = deque(maxlen=_MAX_UNREAD)
         self._has_changed = asyncio.Event()
         self._stack: AsyncExitStack | None = None
@@ -114,10 +115,10 @@ class FileInbox:
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._wait_for_disk)
             worker = Worker("covey inbox")
-            stack.callback(worker.close)
+            stack.callback(lambda: self._note_closing(worker.close(), lambda: worker.stalled))
             try:
                 await worker.run(self._open)
-                await worker.run(tidy, self._folder, worker.tick)
+                await worker.run(tidy, self._folder, worker)
             except OSError as error:
                 raise ResourceError.of(os.fsdecode(error.filename or self._folder), error) from error
             stack.push_async_callback(
@@ -164,12 +165,17 @@ class FileInbox:
     async def _keep_tidy(self, worker: Worker) -> None:
         while True:
             await asyncio.sleep(_TIDY_INTERVAL)
-            with suppress(OSError):  # The folder has been removed, and the next transfer creates it again.
-                await worker.run(tidy, self._folder, worker.tick)
+            with suppress(OSError):  # The inbox is gone, which each transfer reports.
+                await worker.run(tidy, self._folder, worker)
+
+    def _note_closing(self, closing: asyncio.Future[None], stalled: Callable[[], float]) -> None:
+        self._closing[closing] = stalled
+        closing.add_done_callback(self._closing.pop)
 
     async def _wait_for_disk(self) -> None:
-        if self._closing:
-            await asyncio.wait(self._closing, timeout=_CLOSING_TIME)
+        """Let begun updates end, because they would leave files of two versions until the next start."""
+        while any(stalled() < _CLOSING_TIME for stalled in self._closing.values()):
+            await asyncio.wait(self._closing, timeout=_CLOSING_TIME / 10)
 
     @built_in
     async def _receive(self, call: Call) -> AsyncIterator[bytes]:
@@ -193,9 +199,7 @@ class FileInbox:
             if self._downloads.get(key) is download:
                 del self._downloads[key]
             running.cancel()
-            closing = download.close()
-            self._closing.add(closing)
-            closing.add_done_callback(self._closing.discard)
+            self._note_closing(download.close(), lambda: download.take_report().stalled)
             await asyncio.gather(running, return_exceptions=True)
 
     async def _run(self, download: Download, offer: Offer, call: Call) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from itertools import accumulate
 from typing import Annotated, Final, NamedTuple
@@ -27,6 +27,7 @@ ROOT: Final = b""
 ZERO_HASH: Final = bytes(HASH_SIZE)
 """Stands for a block of zeros, which is never sent and becomes a hole."""
 _ZEROS: Final = bytes(BLOCK_SIZE)
+_SLASH: Final = ord("/")
 _MAX_NAME: Final = 255
 _MAX_PATH: Final = 4096
 
@@ -89,9 +90,11 @@ class Manifest:
         if path == ROOT:
             is_placed = not self.entries and entry.kind != Kind.LINK
         else:
-            parent = self.entries.get(parent_of(path))
-            is_in_folder = parent is not None and parent.kind == Kind.FOLDER and not path.startswith(b"/")
-            is_placed = is_in_folder and _is_name(path.rpartition(b"/")[2]) and path not in self.entries
+            folder, slash, name = path.rpartition(b"/")
+            parent = self.entries.get(folder)
+            is_absolute = slash and not folder
+            is_in_folder = parent is not None and parent.kind == Kind.FOLDER and not is_absolute
+            is_placed = is_in_folder and _is_name(name) and path not in self.entries
         if not is_placed or len(path) > _MAX_PATH:
             raise TransferError(f"the path {shown(path[:_MAX_PATH])} is not permitted")
         if entry.kind == Kind.FILE:
@@ -105,6 +108,12 @@ class Manifest:
                 f"the link {shown(path)} points to {shown(entry.content[:_MAX_PATH])}, which is absolute or may leave"
                 " the folder; --follow-links sends what it points to"
             )
+
+    def set_hashes(self, hashes: Mapping[bytes, bytes]) -> None:
+        """Give some files other hashes, as many as they had."""
+        for path, content in hashes.items():
+            self.entries[path] = msgspec.structs.replace(self.entries[path], content=content)
+        self._files = [entry for entry in self.entries.values() if entry.size]
 
     @property
     def is_empty(self) -> bool:
@@ -121,10 +130,11 @@ class Manifest:
         entry = self._files[position]
         return _block_of(entry.path, entry.size, entry.content, number - self._starts[position])
 
-    def blocks(self) -> Iterator[Block]:
-        """Yield all blocks in the order of their numbers."""
-        for entry in self._files:
-            yield from blocks_of(entry.path, entry.size, entry.content)
+    def numbered_blocks(self, paths: Container[bytes]) -> Iterator[tuple[int, Block]]:
+        """Yield the blocks of some files, each with its number."""
+        for entry, start in zip(self._files, self._starts, strict=False):
+            if entry.path in paths:
+                yield from enumerate(blocks_of(entry.path, entry.size, entry.content), start)
 
     def batch(self, numbers: Iterable[int]) -> tuple[list[int], int]:
         """Return the first of these blocks that fit into one message, and their size."""
@@ -182,7 +192,7 @@ def check_name(name: bytes) -> None:
 
 
 def _is_name(name: bytes) -> bool:
-    has_separator = b"/" in name or b"\0" in name
+    has_separator = _SLASH in name or 0 in name  # A search for a number is faster than one for bytes.
     return name not in (b"", b".", b"..") and len(name) <= _MAX_NAME and not has_separator
 
 
@@ -201,6 +211,15 @@ def _stays_inside(path: bytes, target: bytes) -> bool:
 def parent_of(path: bytes) -> bytes:
     """Return the path of the folder that contains an entry."""
     return path.rpartition(b"/")[0]
+
+
+def ancestors_of(paths: Iterable[bytes]) -> set[bytes]:
+    """Return the paths of all folders that contain one of these entries, at any depth."""
+    folders: set[bytes] = set()
+    for path in paths:
+        while path != ROOT and (path := parent_of(path)) not in folders:
+            folders.add(path)
+    return folders
 
 
 def below(root: bytes, path: bytes) -> bytes:

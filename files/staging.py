@@ -1,12 +1,13 @@
-"""Builds the new version beside the old one. Everything here blocks."""
+"""Builds what has changed beside the old version, under the same paths. Everything here blocks."""
 
 from __future__ import annotations
 
 import errno
 import os
 import shutil
+import stat
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,10 +17,25 @@ from covey.system.files import BINARY, write_at
 from covey.util.sizes import size_text
 
 from .block_sets import set_of
-from .changes import HAS_MODES, file_mode, folder_mode, has_other_mode, is_equal
-from .manifest import ZERO_HASH, Block, Entry, Kind, Manifest, below, blocks_of, hash_at, hash_of, shown
-from .state import State, collision
-from .trees import NO_FOLLOW, Found, Tree, hash_file, look_at, read_blocks, remove_tree, unlock_folder, walk
+from .changes import HAS_MODES, Changes, file_mode, folder_mode
+from .manifest import (
+    HASH_SIZE,
+    ROOT,
+    ZERO_HASH,
+    Block,
+    Entry,
+    Kind,
+    Manifest,
+    ancestors_of,
+    below,
+    blocks_of,
+    hash_at,
+    hash_of,
+    parent_of,
+    shown,
+)
+from .state import State, collision, path_mark, rename
+from .trees import NO_FOLLOW, Found, Tree, hash_file, remove_tree, set_mode, unlock_folder, walk
 from .worker import Tick
 
 _MAX_RESERVE: Final = 10**9
@@ -37,57 +53,64 @@ class DamagedBlock(TransferError):
 
 
 class Staging:
-    """The new version of one name, for a transfer that has its lock.
+    """The changed entries of one name, for a transfer that has its lock.
 
     Attributes:
         needed: the bytes that `prepare` has not found on this machine.
-        linked: the files that are hard links to those of the old version, which must not be changed.
+        entries: what is staged, parents first. That includes the unchanged folders that contain a change.
     """
 
     def __init__(self, state: State, manifest: Manifest, tick: Tick) -> None:
         self.needed = 0
-        self.linked: set[bytes] = set()
+        self.entries: dict[bytes, Entry] = {}
         self._state = state
         self._manifest = manifest
         self._tick = tick
+        self._max_reserve = _MAX_RESERVE
         self._unflushed: set[bytes] = set()
         self._unflushed_size = 0
 
-    def prepare(self, old: Tree) -> int:
-        """Create all files, and fill in what the old version or an interrupted transfer has. Return those blocks."""
-        resumed = self._resume(old)
-        self._check_room((len(self._manifest.entries) - len(resumed)) * _ENTRY_SIZE, is_estimate=True)
-        for entry in self._manifest.entries.values():
-            self._tick()
-            if entry.path not in resumed:
-                self._create(entry, old.get(entry.path))
-        lacking = [
-            number for number, block in enumerate(self._manifest.blocks()) if not self._has(block, resumed)
-        ]
-        self.needed = sum(self._manifest.block(number).size for number in lacking)
-        self._check_room(self.needed)
-        return self._manifest.all_blocks & ~set_of(self._copy_from(old, lacking))
+    def prepare(self, old: Tree, changes: Changes, read_old: Callable[[Block], bytes]) -> int:
+        """Create the changed files, and fill in what the old version or an interrupted transfer has.
 
-    def _resume(self, old: Tree) -> Tree:
+        Return all blocks that this machine then has.
+        """
+        changed = {entry.path for entry in changes.moves}
+        paths = changed | ancestors_of(changed)
+        self.entries = {path: entry for path, entry in self._manifest.entries.items() if path in paths}
+        resumed = self._resume()
+        blocks = self._manifest.numbered_blocks(changed)
+        lacking = {number: block for number, block in blocks if not _has(block, resumed)}
+        self.needed = sum(block.size for block in lacking.values())
+        self._limit_reserve(freed=sum(old[path].size for path in changes.actions if path in old))
+        self._check_room((len(self.entries) - len(resumed)) * _ENTRY_SIZE, is_estimate=True)
+        for entry in self.entries.values():
+            self._tick()
+            if entry.path not in resumed and entry.kind != Kind.LINK:
+                self._create(entry, old.get(entry.path))
+        self._check_room(self.needed)
+        return self._manifest.all_blocks & ~set_of(self._copy_from(old, lacking, read_old))
+
+    def _resume(self) -> Tree:
         """Return what can be used of an interrupted transfer, and remove the rest."""
         resumed: Tree = {}
         for path, found in walk(self._state.new, self._tick):
             place = self._place(path)
-            entry = self._manifest.entries.get(path)
+            entry = self.entries.get(path)
             if entry is not None and entry.kind == found.kind == Kind.FOLDER:
                 unlock_folder(place, found)
                 resumed[path] = found
-            elif entry is not None and self._can_continue(entry, found, old.get(path)):
-                os.chmod(place, 0o600)
+            elif entry is not None and self._can_continue(entry, found):
+                set_mode(place, 0o600)
                 resumed[path] = found
             else:
                 remove_tree(place, self._tick)
         return resumed
 
-    def _can_continue(self, entry: Entry, found: Found, old: Found | None) -> bool:
-        is_part_of_old = found.link_count > 1 or (old is not None and old.inode == found.inode)
+    def _can_continue(self, entry: Entry, found: Found) -> bool:
         is_alike = entry.kind == found.kind == Kind.FILE and found.size <= entry.size
-        if is_part_of_old or not is_alike or _can_link(entry, old):
+        # A file with a second name may be part of the old version or of a backup, which writing would damage.
+        if not is_alike or found.link_count > 1:
             return False
         found.content = hash_file(self._place(entry.path), found.size, self._tick)
         blocks = blocks_of(entry.path, entry.size, entry.content)
@@ -95,54 +118,54 @@ class Staging:
         return all(hash_at(found.content, offset) in (ZERO_HASH, b"") for offset in holes)
 
     def _create(self, entry: Entry, old: Found | None) -> None:
-        place = self._place(entry.path)
+        is_existing_folder = old is not None and old.kind == entry.kind == Kind.FOLDER
         try:
-            if entry.kind == Kind.FOLDER:
-                os.mkdir(place, 0o700 if HAS_MODES else 0o777)  # On Windows, 0o700 would set a private ACL.
-            elif _can_link(entry, old) and self.link_from_old(entry.path):
-                self.linked.add(entry.path)
-            elif entry.kind == Kind.FILE:
-                # The file starts empty, because some systems would fill all of it with zeros first.
-                os.close(os.open(place, _WRITE | os.O_CREAT | os.O_EXCL, 0o600))
+            if is_existing_folder and self._create_with_group(entry, below(self._state.target, entry.path)):
+                return
+            if entry.path == ROOT and self._create_with_group(entry, self._state.inbox):
+                return
+            _create_empty(self._place(entry.path), entry)
         except FileExistsError:
             raise collision(below(self._state.name, entry.path)) from None
 
-    def link_from_old(self, path: bytes) -> bool:
-        """Give a file of the old version a name in the new one. Return False if that is not possible or permitted."""
-        try:
-            os.link(below(self._state.target, path), self._place(path), follow_symlinks=False)
-        except FileExistsError:
-            raise collision(below(self._state.name, path)) from None
-        except OSError, NotImplementedError:
-            if os.path.lexists(self._place(path)):
-                raise collision(below(self._state.name, path)) from None
+    def _create_with_group(self, entry: Entry, folder: bytes) -> bool:
+        """Create an entry that passes on the group of a setgid folder. Return False if that is needless or forbidden.
+
+        The entry begins in that folder, because an account that is not in the group can get it only by inheritance.
+        """
+        wanted = _inherited_group(folder)
+        staged_parent = self._state.folder if entry.path == ROOT else self._place(parent_of(entry.path))
+        if wanted is None or wanted == _inherited_group(staged_parent) or not os.access(folder, os.W_OK):
             return False
+        if os.path.lexists(self._place(entry.path)):
+            raise FileExistsError
+        temporary = below(folder, b".covey-" + path_mark(self._state.name).hex().encode())
+        remove_tree(temporary, self._tick)
+        _create_empty(temporary, entry)
+        rename(temporary, self._place(entry.path))
         return True
 
-    def _has(self, block: Block, resumed: Tree) -> bool:
-        if block.hash == ZERO_HASH or block.path in self.linked:
-            return True
-        return block.path in resumed and hash_at(resumed[block.path].content, block.offset) == block.hash
-
-    def _copy_from(self, old: Tree, lacking: list[int]) -> list[int]:
+    def _copy_from(
+        self, old: Tree, lacking: dict[int, Block], read_old: Callable[[Block], bytes]
+    ) -> list[int]:
         """Copy the blocks that the old version has anywhere, and return the others."""
-        files = ((path, found) for path, found in old.items() if found.kind == Kind.FILE)
-        known = {
-            block.hash: block for path, found in files for block in blocks_of(path, found.size, found.content)
-        }
-        if not known:
-            return lacking
+        wanted = {block.hash for block in lacking.values()}
+        known: dict[bytes, Block] = {}
+        for path, found in old.items():
+            may_have_one = found.content in wanted or len(found.content) > HASH_SIZE
+            if may_have_one and found.kind == Kind.FILE:
+                blocks = blocks_of(path, found.size, found.content)
+                known |= {block.hash: block for block in blocks if block.hash in wanted}
         remaining = []
-        for number in lacking:
+        for number, block in lacking.items():
             self._tick()
-            block = known.get(self._manifest.block(number).hash)
-            if block is None or not self._copy(number, block):
+            if block.hash not in known or not self._copy(number, known[block.hash], read_old):
                 remaining.append(number)
         return remaining
 
-    def _copy(self, number: int, block: Block) -> bool:
+    def _copy(self, number: int, block: Block, read_old: Callable[[Block], bytes]) -> bool:
         try:
-            self.write([number], read_blocks(self._state.target, [block]))
+            self.write([number], read_old(block))
         except FileNotFoundError, DamagedBlock:  # The old version is being changed.
             return False
         self.needed -= block.size
@@ -162,7 +185,7 @@ class Staging:
             if len(part) != block.size or hash_of(part) != block.hash:
                 name = shown(below(self._state.name, block.path))
                 raise DamagedBlock(f"{name} has changed at the sender during the transfer; send it again")
-            if block.path not in self.linked:
+            if block.path in self.entries:
                 self._write_block(block, part)
         self._unflushed_size += len(data)
         if self._unflushed_size >= _FLUSH_SIZE:
@@ -181,11 +204,18 @@ class Staging:
             os.close(descriptor)
         self._unflushed.add(place)
 
+    def _limit_reserve(self, freed: int) -> None:
+        """Let an update that frees more than it needs use half of the room, or a full disk would have to stay full."""
+        if freed > self.needed:
+            free = shutil.disk_usage(os.fsdecode(self._state.folder)).free
+            self._max_reserve = min(_MAX_RESERVE, free // 2)
+
     def _check_room(self, needed: int, *, is_estimate: bool = False) -> None:
         """Raise OSError with ENOSPC unless the reserve stays free after this many further bytes."""
         total, _, free = shutil.disk_usage(os.fsdecode(self._state.folder))
-        reserve = min(_MAX_RESERVE, total * _RESERVE_SHARE)
-        if not needed or needed + reserve <= free:
+        reserve = min(self._max_reserve, total * _RESERVE_SHARE)
+        has_no_size = total == 0  # ramfs and some FUSE file systems report none.
+        if not needed or has_no_size or needed + reserve <= free:
             return
         if is_estimate:
             reason = f"its disk is full: {size_text(free)} are free"
@@ -195,19 +225,23 @@ class Staging:
             reason += f", of which {size_text(reserve)} must stay free"
         raise OSError(errno.ENOSPC, reason)
 
-    def finish_files(self) -> None:
-        """Add links, modes and times, and flush the files. Links come last, so that nothing is written through one."""
+    def finish(self) -> None:
+        """Add links, modes and times, and flush everything. Links come last, so that nothing is written through one."""
         written = []
-        for entry in self._manifest.entries.values():
+        for entry in self.entries.values():
             self._tick()
+            place = self._place(entry.path)
             if entry.kind == Kind.LINK:
                 self._create_link(entry)
-            elif entry.kind == Kind.FILE and entry.path not in self.linked:
-                written.append(self._place(entry.path))
-                if entry.content.endswith(ZERO_HASH):
-                    os.truncate(written[-1], entry.size)
-                _set_mode(written[-1], file_mode(entry))
-                set_time(written[-1], entry)
+                continue
+            written.append(place)
+            if entry.kind == Kind.FOLDER:
+                _finish_folder(place, entry)
+                continue
+            if entry.content.endswith(ZERO_HASH):
+                os.truncate(place, entry.size)
+            set_mode(place, file_mode(entry))
+            set_time(place, entry)
         flush(written, self._tick)
 
     def _create_link(self, entry: Entry) -> None:
@@ -225,82 +259,37 @@ class Staging:
                 f"it cannot create the link {name}: {error.strerror}; try --follow-links"
             ) from error
 
-    def add_kept(self, old: Tree, kept: Sequence[bytes]) -> set[bytes]:
-        """Add what stays although the source lacks it. Return the files that could be linked; the swap moves others."""
-        linked = set()
-        for path in kept:
-            self._tick()
-            if old[path].kind != Kind.FOLDER:
-                if self.link_from_old(path):
-                    linked.add(path)
-                continue
-            try:
-                os.mkdir(self._place(path))
-            except FileExistsError:
-                raise collision(below(self._state.name, path)) from None
-        return linked
-
-    def finish_folders(self, old: Tree, kept: Sequence[bytes]) -> None:
-        """Give all folders their modes, and flush them."""
-        modes = {
-            path: folder_mode(entry, old.get(path))
-            for path, entry in self._manifest.entries.items()
-            if entry.kind == Kind.FOLDER
-        }
-        modes |= {path: old[path].mode for path in kept if old[path].kind == Kind.FOLDER}
-        for path, mode in modes.items():
-            self._tick()
-            exists = path in old and old[path].kind == Kind.FOLDER
-            if exists and not _copy_access(below(self._state.target, path), self._place(path)):
-                mode &= ~0o070  # These permissions were meant for another group.
-            _set_mode(self._place(path), mode)
-        flush([self._place(path) for path in modes], self._tick)
-
-    def check_linked(self, old: Tree) -> None:
-        """Raise TransferError if a program has written to a file that both versions share since it was hashed."""
-        for path in self.linked:
-            self._tick()
-            found = look_at(self._place(path))
-            if found is None or found.signature != old[path].signature:
-                name = shown(below(self._state.name, path))
-                raise TransferError(f"{name} was changed on that machine during the transfer")
-
     def _place(self, path: bytes) -> bytes:
         return below(self._state.new, path)
 
 
-def _can_link(entry: Entry, old: Found | None) -> bool:
-    return (
-        entry.kind == Kind.FILE
-        and old is not None
-        and is_equal(entry, old)
-        and not has_other_mode(entry, old)
-    )
-
-
-def _copy_access(source: bytes, target: bytes) -> bool:
-    """Give a folder the owner, group and ACL of another, as far as permitted. Return whether it has that group."""
-    if sys.platform == "win32":
+def _has(block: Block, resumed: Tree) -> bool:
+    if block.hash == ZERO_HASH:
         return True
-    wanted = os.lstat(source)
-    with suppress(OSError):
-        os.chown(target, -1, wanted.st_gid)
-        os.chown(target, wanted.st_uid, -1)
-    with suppress(OSError):
-        shutil.copystat(source, target, follow_symlinks=False)
-        os.utime(target)  # Programs such as Python notice new files by the time of their folder.
-    return os.lstat(target).st_gid == wanted.st_gid
+    return block.path in resumed and hash_at(resumed[block.path].content, block.offset) == block.hash
 
 
-def _set_mode(path: bytes, mode: int) -> None:
-    if not HAS_MODES:
-        return
-    try:
-        os.chmod(path, mode)
-    except OSError as error:
-        # FAT and some network file systems have no modes.
-        if error.errno not in (errno.EPERM, errno.ENOTSUP):
-            raise
+def _create_empty(place: bytes, entry: Entry) -> None:
+    if entry.kind == Kind.FOLDER:
+        os.mkdir(
+            place, folder_mode(entry) if HAS_MODES else 0o777
+        )  # On Windows, 0o700 would set a private ACL.
+    else:
+        # The file starts empty, because some systems would fill all of it with zeros first.
+        os.close(os.open(place, _WRITE | os.O_CREAT | os.O_EXCL, 0o600))
+
+
+def _inherited_group(folder: bytes) -> int | None:
+    status = os.lstat(folder)
+    return status.st_gid if status.st_mode & stat.S_ISGID else None
+
+
+def _finish_folder(place: bytes, entry: Entry) -> None:
+    """Set a folder's mode only if it differs, because chmod clears the setgid bit for accounts outside the group."""
+    current = stat.S_IMODE(os.lstat(place).st_mode)
+    mode = folder_mode(entry) | current & stat.S_ISGID
+    if mode != current:
+        set_mode(place, mode)
 
 
 def set_time(path: bytes, entry: Entry) -> None:

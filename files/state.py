@@ -50,7 +50,7 @@ def stored_names(folder: bytes) -> list[bytes]:
 def fingerprint(path: bytes, entry: Entry | Found) -> bytes:
     """Return what the record lists for a file or a link with this content."""
     described = b"%d %d %s" % (entry.kind, entry.size, entry.content)
-    return (path_mark(path) + hashlib.sha256(described).digest())[:_FINGERPRINT_SIZE]
+    return path_mark(path) + hashlib.sha256(described).digest()[: _FINGERPRINT_SIZE - PATH_MARK_SIZE]
 
 
 def path_mark(path: bytes) -> bytes:
@@ -63,9 +63,10 @@ class State:
 
     Attributes:
         target: the version that programs use.
-        new: the version that is being received.
-        old: the version that has been replaced, until it is removed.
-        journal: exists while versions are swapped.
+        new: what has changed, while it is being received.
+        replaced: links to the large files that an update replaces, until it has ended.
+        journal: exists while the changes are moved into `target`.
+        hashes: the file of `KnownHashes`.
     """
 
     def __init__(self, inbox: bytes, name: bytes) -> None:
@@ -74,12 +75,22 @@ class State:
         self.target = below(inbox, name)
         self.folder = b"/".join((inbox, STATE_FOLDER, name))
         self.new = below(self.folder, b"new")
-        self.old = below(self.folder, b"old")
+        self.replaced = below(self.folder, b"replaced")
+        self.hashes = below(self.folder, b"hashes")
         self.journal = below(self.folder, b"journal")
         self._record = below(self.folder, b"record")
         self._lock = below(self.folder, b"lock")
         self._descriptor: int | None = None
         self._touched_at = 0.0
+
+    def check_inbox(self) -> None:
+        """Raise TransferError if the inbox is gone. Creating it again could fill the disk below its mount point."""
+        state = below(self.inbox, STATE_FOLDER)
+        if not os.path.lexists(below(state, _ID_FILE)):
+            raise TransferError(
+                f"its inbox {shown(self.inbox)} has been unmounted or removed; mount it, or restart the receiver"
+            )
+        _make_private_folder(state)
 
     def check_spelling(self) -> None:
         """Raise TransferError if the file system takes the name for another one, as it may if it ignores case."""
@@ -90,8 +101,7 @@ class State:
 
     def try_lock(self) -> bool:
         """Take the lock, unless another transfer has it, in whichever process or machine."""
-        os.makedirs(self.inbox, exist_ok=True)
-        _make_private_folder(below(self.inbox, STATE_FOLDER))
+        self.check_inbox()
         _make_private_folder(self.folder)
         descriptor = os.open(self._lock, os.O_RDWR | os.O_CREAT | NO_FOLLOW, 0o600)
         try:

@@ -6,7 +6,7 @@ import errno
 import os
 import stat
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -28,8 +28,12 @@ _MIN_BLOCKS_PER_THREAD: Final = 8
 _JUNCTION: Final = 0xA0000003
 """The reparse tag of a junction or a mounted volume on Windows, which otherwise looks like a folder."""
 
+_KINDS: Final = {stat.S_IFREG: Kind.FILE, stat.S_IFDIR: Kind.FOLDER, stat.S_IFLNK: Kind.LINK}
+
 Signature = tuple[int, int, int]
 """The inode, size and time of a file, which tell whether it has changed since it was listed."""
+IsExcluded = Callable[[bytes, bool], bool]
+"""Takes a path and whether it is a folder."""
 
 
 class Found(msgspec.Struct, gc=False):
@@ -42,6 +46,9 @@ class Found(msgspec.Struct, gc=False):
     inode: int
     device: int
     link_count: int
+    owner: int
+    change_time: int
+    """The ctime, which no program can set back."""
     content: bytes = b""
     """As in `Entry`, once a file has been hashed."""
     is_mount: bool = False
@@ -59,54 +66,96 @@ Tree = dict[bytes, Found]
 def look_at(path: bytes, *, follow_links: bool = False) -> Found | None:
     """Return what a path names, or None if it does not exist."""
     try:
-        status = os.stat(path, follow_symlinks=follow_links)
+        status = os.stat(path) if follow_links else os.lstat(path)
+        mode = status.st_mode
+        is_file = stat.S_ISREG(mode)
+        found = Found(
+            _KINDS.get(stat.S_IFMT(mode), Kind.SPECIAL),
+            stat.S_IMODE(mode),
+            status.st_mtime_ns,
+            status.st_size if is_file else 0,
+            status.st_ino,
+            status.st_dev,
+            status.st_nlink,
+            status.st_uid,
+            status.st_ctime_ns,
+        )
+        if is_file:
+            return found
+        if found.kind == Kind.LINK:
+            found.content = os.readlink(path).replace(os.sep.encode(), b"/")
+        elif getattr(status, "st_reparse_tag", 0) == _JUNCTION:
+            found.kind = Kind.SPECIAL
     except FileNotFoundError, NotADirectoryError:
         return None
-    kind = Kind.SPECIAL
-    content = b""
-    if stat.S_ISREG(status.st_mode):
-        kind = Kind.FILE
-    elif stat.S_ISDIR(status.st_mode) and getattr(status, "st_reparse_tag", 0) != _JUNCTION:
-        kind = Kind.FOLDER
-    elif stat.S_ISLNK(status.st_mode):
-        kind = Kind.LINK
-        content = os.readlink(path).replace(os.sep.encode(), b"/")
-    size = status.st_size if kind == Kind.FILE else 0
-    mode = stat.S_IMODE(status.st_mode)
-    return Found(kind, mode, status.st_mtime_ns, size, status.st_ino, status.st_dev, status.st_nlink, content)
+    return found
 
 
 def walk(
-    root: bytes, tick: Tick, *, follow_links: bool = False, enters_mounts: bool = False
+    root: bytes,
+    tick: Tick,
+    *,
+    follow_links: bool = False,
+    is_excluded: IsExcluded | None = None,
+    enters: Callable[[bytes, Found], bool] = lambda path, found: True,
 ) -> Iterator[tuple[bytes, Found]]:
     """Yield everything below a root that has no links in its own path, parents first.
+
+    Args:
+        root: a file or a folder, which need not exist.
+        tick: is called for each entry.
+        follow_links: whether to yield what links point to.
+        is_excluded: tells what is neither examined nor entered.
+        enters: tells whether to list a folder that has been yielded.
 
     Raises:
         TransferError: a link that is followed leads nowhere, or in a circle.
     """
-    mounts = set() if enters_mounts else mount_points()
+    mounts = mount_points()
     folders: Tree = {}
+    prefix = root + b"/"
     pending = [ROOT]
     while pending:
         tick()
         path = pending.pop()
-        place = below(root, path)
+        place = prefix + path if path else root
         found = look_at(place, follow_links=follow_links)
         if found is None:
             if follow_links and os.path.islink(place):
                 raise TransferError(f"the link {shown(place)} points to nothing")
             continue
-        is_folder = found.kind == Kind.FOLDER
-        if not enters_mounts:
-            is_other_device = is_folder and path != ROOT and found.device != folders[ROOT].device
-            found.is_mount = place in mounts or is_other_device
-        if is_folder and follow_links and _is_own_ancestor(path, found, folders):
+        found.is_mount = place in mounts
+        if found.kind != Kind.FOLDER:
+            yield path, found
+            continue
+        if path != ROOT and found.device != folders[parent_of(path)].device:
+            found.is_mount = True
+        if follow_links and _is_own_ancestor(path, found, folders):
             raise TransferError(f"the link {shown(place)} points to a folder that contains it")
         yield path, found
-        if is_folder and not found.is_mount:
+        if enters(path, found):
             folders[path] = found
-            with suppress(FileNotFoundError):
-                pending += [below(path, name) for name in sorted(os.listdir(place), reverse=True)]
+            with suppress(FileNotFoundError, NotADirectoryError):
+                pending += sorted(_children(root, path, is_excluded, follow_links=follow_links), reverse=True)
+
+
+def _children(
+    root: bytes, folder: bytes, is_excluded: IsExcluded | None, *, follow_links: bool
+) -> list[bytes]:
+    prefix = folder + b"/" if folder else ROOT
+    with os.scandir(below(root, folder)) as listing:
+        if is_excluded is None:
+            return [prefix + child.name for child in listing]
+        return [
+            prefix + child.name
+            for child in listing
+            if not is_excluded(prefix + child.name, _is_folder(child, follow_links=follow_links))
+        ]
+
+
+def _is_folder(child: os.DirEntry[bytes], *, follow_links: bool) -> bool:
+    is_followed = follow_links and child.is_symlink()
+    return os.path.isdir(child.path) if is_followed else child.is_dir(follow_symlinks=False)
 
 
 def _is_own_ancestor(path: bytes, folder: Found, folders: Tree) -> bool:
@@ -180,6 +229,17 @@ def _read(descriptor: int, offset: int, size: int) -> bytes:
     return data
 
 
+def set_mode(path: bytes, mode: int) -> None:
+    """Set a mode, unless the system or the file system has none, like Windows, FAT and some network file systems."""
+    if sys.platform == "win32":
+        return
+    try:
+        os.chmod(path, mode)
+    except OSError as error:
+        if error.errno not in (errno.EPERM, errno.ENOTSUP):
+            raise
+
+
 def unlock_folder(path: bytes, found: Found) -> None:
     """Let this account change a folder that is about to be removed, if it may change the folder's mode."""
     if found.mode & stat.S_IRWXU != stat.S_IRWXU:
@@ -200,6 +260,8 @@ def remove_file(path: bytes) -> None:
 
 def remove_tree(root: bytes, tick: Tick) -> None:
     """Remove a file or a folder, if it exists. This follows no link, and fails at a mount point."""
+    if not os.path.lexists(root):
+        return
     folders = []
     for path, found in walk(root, tick):
         place = below(root, path)

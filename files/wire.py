@@ -25,12 +25,18 @@ REPORT_INTERVAL: Final = 0.25
 PING_INTERVAL: Final = 1.0
 """The most seconds between two orders of a sender."""
 MAX_JOB_BATCHES: Final = 16
+MAX_PATTERNS: Final = 1000
+MAX_PATTERN_SIZE: Final = 1024
+KNOWS_EXCLUDE: Final = b"exclude"
+"""The request for a manifest from a receiver that obeys `Offer.exclude`. Earlier receivers send an empty one."""
 
 Outcome = Literal["updated", "unchanged", "outdated", "failed"]
 Action = Literal["add", "replace", "delete", "mode"]
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 _Batch = Annotated[list[_Count], msgspec.Meta(max_length=MAX_BATCH_BLOCKS)]
 _Batches = Annotated[list[_Batch], msgspec.Meta(max_length=MAX_JOB_BATCHES)]
+_Pattern = Annotated[bytes, msgspec.Meta(max_length=MAX_PATTERN_SIZE)]
+_Patterns = Annotated[tuple[_Pattern, ...], msgspec.Meta(max_length=MAX_PATTERNS)]
 _TransferId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]
 
 
@@ -77,6 +83,7 @@ class Offer(Value):
     delete: bool = False
     force: bool = False
     dry_run: bool = False
+    exclude: _Patterns = ()
 
 
 class Fetch(Value):
@@ -124,6 +131,7 @@ class Verdict(Value):
     kept: _Count = 0
     deleted: _Count = 0
     changes: tuple[Change, ...] = ()
+    narrower: tuple[str, ...] = ()
 
 
 class Phase(IntEnum):

@@ -1,4 +1,4 @@
-"""Operations on whole trees of files that differ between systems: exchanging names, flushing, mounts and locks."""
+"""Operations on whole trees of files that differ between systems: flushing, mounts, times and locks."""
 
 from __future__ import annotations
 
@@ -14,32 +14,22 @@ from functools import cache
 
 from .files import sync_file
 
-_AT_FDCWD = -100
-_EXCHANGE = 2
-"""`RENAME_EXCHANGE` on Linux, and `RENAME_SWAP` on macOS."""
 _UNSUPPORTED = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP)
 _MAX_SINGLE_FLUSHES = 64
 """More files than this are flushed with their whole file system, because each flush waits for the disk."""
+_WITH_TRUE_TIMES = {
+    0xEF53: "ext4",
+    0x58465342: "XFS",
+    0x9123683E: "Btrfs",
+    0xF2F52010: "F2FS",
+    0x2FC12FC1: "ZFS",
+}
+"""The file systems of `has_true_times`, by their `f_type` in statfs(2)."""
 
 
 @cache
 def _c_function(name: str) -> Callable[..., int] | None:
     return getattr(ctypes.CDLL(None, use_errno=True), name, None)
-
-
-def exchange(first: bytes, second: bytes) -> bool:
-    """Exchange two files or folders atomically. Return False if the system or the file system cannot do that."""
-    status: int
-    if sys.platform == "linux" and (rename := _c_function("renameat2")):
-        status = rename(_AT_FDCWD, first, _AT_FDCWD, second, _EXCHANGE)
-    elif sys.platform == "darwin" and (rename := _c_function("renamex_np")):
-        status = rename(first, second, _EXCHANGE)
-    else:
-        return False
-    number = ctypes.get_errno()
-    if status and number not in _UNSUPPORTED:
-        raise OSError(number, os.strerror(number), second)
-    return not status
 
 
 def flush(paths: Collection[bytes], on_progress: Callable[[], object] = lambda: None) -> None:
@@ -80,6 +70,16 @@ def mount_points() -> set[bytes]:
         escaped = [line.split(b" ")[4] for line in table]
         return {re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), path) for path in escaped}
     return set()
+
+
+def has_true_times(path: bytes) -> bool:
+    """Whether a file is on a file system that gives a flushed file a new ctime at its next write.
+
+    tmpfs misses writes through a mapping, NFS caches times, and FAT, FUSE and images may have no real ctime.
+    """
+    statfs = _c_function("statfs") if sys.platform == "linux" else None
+    fields = (ctypes.c_ulong * 32)()
+    return statfs is not None and statfs(path, fields) == 0 and fields[0] in _WITH_TRUE_TIMES
 
 
 def try_lock(descriptor: int) -> bool:

@@ -112,4 +112,4 @@ def test_a_damaged_manifest_is_refused_or_valid(data):
     with suppress(TransferError):
         decoded = Manifest.decode(encoded)
         assert Manifest.decode(decoded.encode()).entries == decoded.entries
-        assert sum(block.size for block in decoded.blocks()) == decoded.size
+        assert sum(block.size for _, block in decoded.numbered_blocks(decoded.entries)) == decoded.size

@@ -1,11 +1,8 @@
 """What a receiver never loses or damages."""
 
-import errno
-import itertools
 import os
 import shutil
 import stat
-import subprocess
 import sys
 import tempfile
 import tracemalloc
@@ -17,127 +14,34 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from covey.errors import TransferError
-from covey.files import changes, staging, state, store, swap
+from covey.files import changes, staging, state
 from covey.files.wire import Change
-from tests.conftest import missing
-from tests.files.trees import MIB, Link, Transfer, deliver, noise, read_tree, write_tree
-from tests.lan import is_isolated
+from tests.files.trees import (
+    MIB,
+    NEW,
+    OLD,
+    Link,
+    Transfer,
+    deliver,
+    leftovers,
+    noise,
+    read_tree,
+    restart,
+    write_tree,
+)
 from tests.properties import max_examples
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="tests/platforms/windows covers Windows")
-OLD = {"same": b"same", "sub/changed": b"old", "dropped/file": b"dropped", "latest": Link("same")}
-NEW = {"same": b"same", "sub/changed": b"newer", "added": b"added", "latest": Link("added"), "empty": None}
-
-
-@pytest.fixture(autouse=True)
-def _without_flushes(monkeypatch):
-    """Keep the tests fast on a busy disk. One test checks the order of the flushes."""
-    for module in (staging, state, swap):
-        monkeypatch.setattr(module, "flush", lambda *_: None)
-
-
-@pytest.fixture(params=["exchange", "two renames", "no hard links"])
-def file_system(request, monkeypatch):
-    def refuse(*_, **__):
-        raise PermissionError(errno.EPERM, "not permitted")
-
-    if request.param != "exchange":
-        monkeypatch.setattr(swap, "exchange", lambda *_: False)
-    if request.param == "no hard links":
-        monkeypatch.setattr(os, "link", refuse)
-    return request.param
-
-
-@pytest.fixture
-def inbox(tmp_path):
-    """An inbox in which covey has stored `OLD`."""
-    deliver(write_tree(tmp_path / "old", OLD), tmp_path / "in")
-    return tmp_path / "in"
-
-
-@pytest.fixture
-def new(tmp_path):
-    return write_tree(tmp_path / "new", NEW)
-
-
-@pytest.fixture
-def mount():
-    if not is_isolated():
-        missing("needs a private mount namespace")
-    mounted = []
-
-    def mount(*words):
-        subprocess.run(["mount", *words], check=True)
-        mounted.append(words[-1])
-
-    yield mount
-    for path in mounted:
-        subprocess.run(["umount", path], check=True)
+pytestmark = [
+    pytest.mark.skipif(sys.platform == "win32", reason="tests/platforms/windows covers Windows"),
+    pytest.mark.usefixtures("without_flushes"),
+]
 
 
 def mode_of(path):
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def leftovers(inbox):
-    return set(os.listdir(inbox / ".covey/data")) - {"lock", "record"}
-
-
-# -- one whole version
-
-
-class Crash(BaseException):
-    pass
-
-
-@pytest.mark.integration
-@pytest.mark.parametrize("delete", [False, True])
-def test_a_crash_before_any_system_call_leaves_one_whole_version(
-    tmp_path, new, file_system, monkeypatch, delete
-):
-    before = OLD | {"notes/mine": b"mine"}
-    after = NEW if delete else before | NEW
-    for crash_at in itertools.count():
-        inbox = tmp_path / f"in{crash_at}"
-        deliver(write_tree(tmp_path / f"old{crash_at}", OLD), inbox)
-        write_tree(inbox / "data", {"notes/mine": b"mine"})
-        calls = itertools.count()
-
-        def crashing(function, calls=calls, crash_at=crash_at):
-            def call(*arguments, **options):
-                if next(calls) >= crash_at:  # A dead process makes no further call either.
-                    raise Crash
-                return function(*arguments, **options)
-
-            return call
-
-        with monkeypatch.context() as patch, suppress(Crash):
-            for name in ("mkdir", "link", "symlink", "replace", "unlink", "rmdir"):
-                patch.setattr(os, name, crashing(getattr(os, name)))
-            patch.setattr(swap, "exchange", crashing(swap.exchange))
-            patch.setattr(staging, "write_at", crashing(staging.write_at))
-            deliver(new, inbox, delete=delete)
-            break
-        if file_system == "exchange":
-            assert read_tree(inbox / "data") in (before, after)
-        if crash_at % 2:  # Otherwise the next transfer settles it, as with a second receiver on the inbox.
-            store.tidy(os.fsencode(inbox), lambda: None)
-            assert read_tree(inbox / "data") in (before, after)
-        deliver(new, inbox, delete=delete)
-        assert read_tree(inbox / "data") == after
-        assert not leftovers(inbox) - {"temporary"}
-    assert crash_at > 15
-
-
-def test_all_data_and_the_journal_are_flushed_before_the_swap(inbox, new, monkeypatch):
-    events = []
-    for module in (staging, state, swap):
-        monkeypatch.setattr(module, "flush", lambda paths, *_: events.extend(map(os.path.basename, paths)))
-    monkeypatch.setattr(swap, "exchange", lambda *_: events.append("swap"))
-    deliver(new, inbox)
-    position = events.index("swap")
-    assert {b"changed", b"added", b"sub", b"new", b"temporary", b"data"} <= set(events[:position])
-    assert events[position + 1] == b"in"
+# -- what is transferred
 
 
 def test_an_interrupted_transfer_continues_and_a_second_moves_only_changes(tmp_path):
@@ -167,7 +71,7 @@ def test_a_source_that_changes_during_the_transfer_is_not_stored(inbox, new):
     assert read_tree(inbox / "data") == OLD
 
 
-def test_a_file_and_a_folder_replace_each_other(tmp_path, inbox, new, file_system):
+def test_a_file_and_a_folder_replace_each_other(tmp_path, inbox, new):
     file = tmp_path / "file"
     file.write_bytes(b"1")
     with pytest.raises(TransferError, match=r"'data' is a folder on that machine.*--delete"):
@@ -201,7 +105,7 @@ def test_memory_does_not_grow_with_the_size_of_a_file(tmp_path):
 # -- files that are not the sender's
 
 
-def test_files_that_the_source_lacks_stay_and_are_counted(inbox, new, file_system):
+def test_files_that_the_source_lacks_stay_and_are_counted(inbox, new):
     with Transfer(new, inbox) as transfer:
         write_tree(inbox / "data", {"sub/during": b"during"})
         verdict = transfer.finish()
@@ -210,26 +114,6 @@ def test_files_that_the_source_lacks_stay_and_are_counted(inbox, new, file_syste
     verdict = deliver(new, inbox, delete=True)
     assert (verdict.outcome, verdict.kept, verdict.deleted) == ("updated", 0, 2)
     assert read_tree(inbox / "data") == NEW
-
-
-@pytest.mark.parametrize("delete", [False, True])
-def test_what_is_written_in_the_moment_of_the_swap_is_kept(inbox, new, file_system, monkeypatch, delete):
-    exchange = swap.exchange
-
-    def write_and_exchange(*paths):
-        write_tree(
-            inbox / "data", {"late/file": b"1", "sub/changed": b"edited", "dropped/next": b"3", "x": b"4"}
-        )
-        (inbox / "data/x").replace(inbox / "data/dropped/file")
-        return exchange(*paths)
-
-    monkeypatch.setattr(swap, "exchange", write_and_exchange)
-    deliver(new, inbox, delete=delete)
-    tree = read_tree(inbox / "data")
-    assert NEW.items() <= tree.items()
-    assert sorted(tree[name] for name in tree.keys() - NEW.keys()) == [b"1", b"3", b"4", b"edited"]
-    assert delete or tree["dropped/file"] == b"4"
-    assert not leftovers(inbox)
 
 
 @pytest.mark.parametrize("when", ["before", "during"])
@@ -291,13 +175,40 @@ def test_delete_is_refused_with_an_empty_source(tmp_path, inbox):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("delete", [False, True])
-def test_a_mount_point_is_neither_emptied_nor_moved(tmp_path, inbox, new, mount, delete):
+@pytest.mark.parametrize("place", ["sub/a mount", "dropped/a mount", "empty"])
+def test_a_mount_survives_an_update_with_its_contents(tmp_path, inbox, new, mount, delete, place):
     shared = write_tree(tmp_path / "shared", {"precious": b"1"})
-    (inbox / "data/a mount").mkdir()
-    mount("--bind", shared, inbox / "data/a mount")
-    with pytest.raises(TransferError, match="'data/a mount' is a mount point"):
-        deliver(new, inbox, delete=delete, force=True)
-    assert read_tree(inbox / "data") == OLD | {"a mount/precious": b"1"}
+    (inbox / "data" / place).mkdir()
+    mount("--bind", shared, inbox / "data" / place)
+    for outcome in ("updated", "unchanged"):
+        assert deliver(new, inbox, delete=delete, force=True).outcome == outcome
+    expected = (NEW if delete else OLD | NEW) | {f"{place}/precious": b"1"}
+    expected.pop(place, None)
+    assert read_tree(inbox / "data") == expected
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("place", ["data", "data/sub", "data/sub/changed"])
+def test_a_change_in_a_mount_fails_before_anything_has_changed(inbox, new, mount, place):
+    mount("--bind", inbox / place, inbox / place)
+    with pytest.raises(TransferError, match=f"'{place}' is a mount point"):
+        deliver(new, inbox)
+    assert read_tree(inbox / "data") == OLD
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_an_inbox_that_has_vanished_is_not_created_again(inbox, new, dry_run):
+    store = Transfer(new, inbox, dry_run=dry_run).store
+    shutil.rmtree(inbox)
+    with pytest.raises(TransferError, match="has been unmounted or removed"):
+        store.preview() if dry_run else store.state.try_lock()
+    assert not inbox.exists()
+
+
+def test_a_file_that_nfs_keeps_for_a_reader_is_left_alone(tmp_path, inbox):
+    write_tree(inbox / "data", {"sub/.nfs" + "0" * 24: b"old"})
+    verdict = deliver(tmp_path / "old", inbox, delete=True)
+    assert (verdict.outcome, verdict.kept) == ("unchanged", 0)
 
 
 def test_a_dry_run_lists_the_changes_and_writes_nothing(inbox, new):
@@ -336,9 +247,13 @@ def test_modes_are_copied_without_special_bits_and_no_folder_is_widened(inbox, n
         (new / name).chmod(mode)
     for name, mode in {"sub": 0o700, "dropped": 0o510, ".": 0o775}.items():
         (inbox / "data" / name).chmod(mode)
-    deliver(new, inbox)
-    modes = [mode_of(inbox / "data" / name) for name in ("added", "empty", "sub", "dropped", ".")]
-    assert modes == [0o755, 0o755, 0o700, 0o510, 0o770]
+    names = "added", "empty", "sub", "dropped", "."
+    for _ in range(2):
+        assert deliver(new, inbox).narrower == ("data/sub",)
+        assert [mode_of(inbox / "data" / name) for name in names] == [0o755, 0o755, 0o700, 0o510, 0o770]
+    verdict = deliver(new, inbox, force=True)
+    assert (verdict.outcome, verdict.narrower) == ("updated", ())
+    assert [mode_of(inbox / "data" / name) for name in names] == [0o755, 0o755, 0o755, 0o510, 0o770]
 
 
 def test_a_source_in_the_inbox_of_its_own_machine_is_left_alone(tmp_path):
@@ -355,18 +270,50 @@ def test_a_link_that_the_system_only_pretends_to_create_fails_the_machine(inbox,
     assert read_tree(inbox / "data") == OLD
 
 
-@pytest.mark.parametrize("folder", ["data", "data/dropped"])
-def test_a_read_only_folder_fails_before_the_swap_if_that_could_not_finish(
-    inbox, new, file_system, monkeypatch, folder
+@pytest.mark.parametrize(
+    ("folder", "delete", "fails"),
+    [
+        ("data", False, True),
+        ("data/sub", False, True),
+        ("data/dropped", False, False),
+        ("data/dropped", True, True),
+        ("data/cache", True, False),
+    ],
+)
+def test_a_read_only_folder_fails_the_machine_only_if_files_of_the_source_change_there(
+    inbox, new, monkeypatch, folder, delete, fails
 ):
+    before = read_tree(write_tree(inbox / "data", {"cache/file": b"1"}))
     # The tests may run as root, whom no mode stops.
-    monkeypatch.setattr(os, "access", lambda path, _: path != os.fsencode(inbox / folder))
-    if folder == "data" or file_system == "no hard links":
-        with pytest.raises(TransferError, match=f"may not write to .*{folder}'"):
-            deliver(new, inbox)
-        assert read_tree(inbox / "data") == OLD
+    monkeypatch.setattr(
+        os, "access", lambda path, mode: path != os.fsencode(inbox / folder) or not mode & os.W_OK
+    )
+    if fails:
+        with pytest.raises(TransferError, match=f"may not write to '{folder}'"):
+            deliver(new, inbox, delete=delete)
+        assert read_tree(inbox / "data") == before
     else:
-        assert deliver(new, inbox).kept == 1
+        assert deliver(new, inbox, delete=delete).kept == (1 if delete else 2)
+        assert read_tree(inbox / "data") == (NEW if delete else OLD | NEW) | {"cache/file": b"1"}
+
+
+@pytest.mark.parametrize("delete", [False, True])
+def test_a_folder_that_the_receiver_cannot_list_stays(inbox, new, monkeypatch, delete):
+    write_tree(inbox / "data", {"private/file": b"1"})
+    monkeypatch.setattr(os, "access", lambda path, _: not path.endswith(b"/private"))
+    assert deliver(new, inbox, delete=delete).outcome == "updated"
+    assert (inbox / "data/private/file").exists()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="folders of other systems always pass on their group")
+@pytest.mark.parametrize("folder", [".", "data/sub"])
+def test_new_files_get_the_group_of_a_folder_that_has_become_setgid(inbox, new, folder):
+    # An account may have no second group, so the bit shows what is inherited.
+    (inbox / folder).chmod(0o2755)
+    deliver(write_tree(new, {"sub/deep/file": b"1"}), inbox)
+    assert mode_of(inbox / "data/sub/deep") == 0o2755
+    assert read_tree(inbox / "data") == OLD | NEW | {"sub/deep/file": b"1"}
+    assert sorted(os.listdir(inbox)) == [".covey", "data"]
 
 
 @pytest.mark.parametrize(
@@ -411,11 +358,32 @@ def test_a_transfer_leaves_a_reserve_also_if_the_disk_fills_later(tmp_path, moun
     assert shutil.disk_usage(inbox).free > 200_000
 
 
+@pytest.mark.integration
+def test_a_disk_without_its_reserve_takes_an_update_that_frees_room(tmp_path, mount):
+    inbox = write_tree(tmp_path / "in", {})
+    mount("-t", "tmpfs", "-o", "size=4m", "tmpfs", inbox)
+    source = write_tree(tmp_path / "source", {"big": noise(MIB)})
+    deliver(source, inbox)
+    (inbox / "other").write_bytes(noise(shutil.disk_usage(inbox).free - 60_000))
+    with pytest.raises(OSError, match="its disk is full"):
+        deliver(write_tree(tmp_path / "more", {"small": b"1"}), inbox)
+    deliver(write_tree(source, {"big": b"22"}), inbox)
+    assert read_tree(inbox / "data") == {"big": b"22"}
+    assert shutil.disk_usage(inbox).free > MIB
+
+
+@pytest.mark.integration
+def test_a_file_system_without_a_size_is_not_full(tmp_path, new, mount):
+    inbox = write_tree(tmp_path / "in", {})
+    mount("-t", "ramfs", "ramfs", inbox)
+    assert deliver(new, inbox).outcome == "updated"
+
+
 def test_a_partial_version_expires_unless_it_is_in_use(inbox, new):
     def is_partial_after_tidying(days):
         then = (inbox / "data").stat().st_mtime - days * 86400
         os.utime(inbox / ".covey/data/lock", (then, then))
-        store.tidy(os.fsencode(inbox), lambda: None)
+        restart(inbox)
         return bool(leftovers(inbox))
 
     with Transfer(new, inbox):

@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from covey.files.block_sets import numbers_in
+from covey.files.exclusions import encoded_patterns
 from covey.files.source import Source
-from covey.files.store import Store
+from covey.files.state import open_inbox
+from covey.files.store import Store, tidy
 from covey.files.wire import Offer, Verdict
 
 MIB = 1 << 20
@@ -17,6 +19,10 @@ MIB = 1 << 20
 
 class Link(NamedTuple):
     target: str
+
+
+OLD = {"same": b"same", "sub/changed": b"old", "dropped/file": b"dropped", "latest": Link("same")}
+NEW = {"same": b"same", "sub/changed": b"newer", "added": b"added", "latest": Link("added"), "empty": None}
 
 
 def noise(size: int, seed: int = 0) -> bytes:
@@ -52,7 +58,11 @@ def read_tree(root: Path) -> dict[str, bytes | Link | None]:
     return tree
 
 
-class _Inline:
+def leftovers(inbox: Path) -> set[str]:
+    return set(os.listdir(inbox / ".covey/data")) - {"lock", "record", "hashes"}
+
+
+class Inline:
     """Takes the place of a `Worker` for code that runs in the test's own thread."""
 
     def tick(self) -> None:
@@ -64,12 +74,14 @@ class _Inline:
 class Transfer:
     """The steps of a transfer on the disk, without a network. Its `with` block has the lock."""
 
-    def __init__(self, path: Path, inbox: Path, *, follow_links: bool = False, **options: bool) -> None:
-        self.source = Source(path, follow_links=follow_links)
+    def __init__(
+        self, path: Path, inbox: Path, *, follow_links=False, exclude=(), worker=None, **options
+    ) -> None:
+        offer = Offer("0" * 32, b"data", 0, exclude=encoded_patterns(exclude), **options)
+        self.source = Source(path, follow_links=follow_links, exclude=offer.exclude, reads_all=offer.force)
         self.source.scan(lambda: None)
-        inbox.mkdir(exist_ok=True)
-        offer = Offer("0" * 32, b"data", 0, **options)
-        self.store = Store(os.fsencode(inbox), offer, self.source.manifest, _Inline())
+        open_inbox(os.fsencode(inbox))
+        self.store = Store(os.fsencode(inbox), offer, self.source.manifest, worker or Inline())
         self.lacking: list[int] = []
 
     def __enter__(self) -> Transfer:
@@ -93,7 +105,12 @@ class Transfer:
         return self.store.commit()
 
 
-def deliver(path: Path, inbox: Path, **options: bool) -> Verdict:
+def restart(inbox: Path) -> None:
+    """Do what a receiver does when it starts."""
+    tidy(os.fsencode(inbox), Inline())
+
+
+def deliver(path: Path, inbox: Path, **options) -> Verdict:
     """Store a file or folder as `data` in an inbox."""
     with Transfer(path, inbox, **options) as transfer:
         return transfer.finish()
