@@ -84,6 +84,8 @@ class RemoteReceiver:
         self._is_polled = False
         self._has_lost = False
         """Whether losses have ever halved the receiver's window."""
+        self._lasting_loss = 0.0
+        """The moving average of the share of datagrams that were lost although the window was the smallest."""
 
     @property
     def limit(self) -> int:
@@ -174,6 +176,7 @@ class RemoteReceiver:
         self._is_polled = False
         if sent - self._sample_start >= max(tuning.MIN_LOSS_SAMPLE, self.window // 2):
             self._sample_start = sent
+            self._lasting_loss *= 1 - tuning.LOSS_SMOOTHING
         return True
 
     def _handle_progress(self, report: ReceiverReport) -> None:
@@ -189,6 +192,11 @@ class RemoteReceiver:
         count = self.heard - self._sample_start
         if count < max(tuning.MIN_LOSS_SAMPLE, self.window // 2):
             return
+        self._lasting_loss *= 1 - tuning.LOSS_SMOOTHING
+        if self.window == MIN_WINDOW:
+            self._lasting_loss += tuning.LOSS_SMOOTHING * min(1.0, self._lost / count)
+        if self._lasting_loss > tuning.HOPELESS_LOSS:
+            self.fail(FallbackReason.LOSSY)
         if self._lost > tuning.CONGESTION_LOSS * count:
             self.window = max(MIN_WINDOW, self.window // 2)
             self._has_lost = True

@@ -100,6 +100,16 @@ def test_one_copy_serves_all_members(members, loss, limit):
     assert len(feed.admitted) == members
 
 
+@pytest.mark.parametrize(("loss", "failures"), [(0.2, []), (0.6, [FallbackReason.LOSSY])])
+def test_a_member_leaves_if_it_loses_most_datagrams_even_with_the_smallest_window(loss, failures):
+    feed = Simulation(1).start()
+    (subscriber,) = feed.subscribers
+    subscriber.loss = loss
+    feed.stream(30, 200_000)
+    feed.finish()
+    assert subscriber.failures == failures
+
+
 @pytest.mark.parametrize("is_protected", [False, True])
 def test_a_dismissed_member_takes_no_datagrams_that_overtake_its_dismissal(is_protected):
     feed = Simulation(is_protected=is_protected).start()
