@@ -7,8 +7,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from covey.system.greenlets import start_worker, worker_queue
-from covey.system.threads import complete
+from covey.util.native import fulfil, native, start_thread
 
 Tick = Callable[[], None]
 """Long operations call this after each step. It raises `Stopped` if nobody wants their result any more."""
@@ -22,10 +21,10 @@ class Worker:
     """A daemon thread, so that a disk that hangs delays neither the event loop nor the end of the process."""
 
     def __init__(self, name: str) -> None:
-        self._queue = worker_queue()
+        self._queue = native("queue", "SimpleQueue")()
         self._active_at: float | None = None
         self._is_closed = False
-        start_worker(self._work, name)
+        start_thread(self._work, name)
 
     @property
     def stalled(self) -> float:
@@ -47,7 +46,7 @@ class Worker:
             future.set_exception(Stopped())
             future.exception()  # It is no error to ignore this one.
         else:
-            self._queue.put(partial(complete, future, call))
+            self._queue.put(partial(fulfil, future, call))
         return future
 
     def note_progress(self) -> None:
@@ -64,7 +63,7 @@ class Worker:
         """Stop the running operation at its next tick, then call `cleanup` in the thread, and end it."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._is_closed = True
-        self._queue.put(partial(complete, future, cleanup))
+        self._queue.put(partial(fulfil, future, cleanup))
         self._queue.put(None)
         return future
 

@@ -135,6 +135,21 @@ b = covey.Node(secret=secret, interface="lo").open()
 
 
 @pytest.mark.needs("gevent")
+def test_under_gevent_a_transfer_reads_its_files_outside_the_thread_of_the_greenlets():
+    program = """
+import tempfile
+from covey.files.source import Source
+get_ident = gevent.monkey.get_original("_thread", "get_ident")
+main = get_ident()
+scan = Source.scan
+Source.scan = lambda *arguments: (print(get_ident() == main), scan(*arguments))
+with tempfile.TemporaryDirectory() as folder:
+    covey.send_files(a, folder, name="data", wait=0)
+"""
+    assert run(PATCH + TWO_NODES + "import gevent.monkey" + program) == "False\n"
+
+
+@pytest.mark.needs("gevent")
 def test_under_gevent_a_killed_reader_cancels_the_handler_of_its_stream():
     program = """
 import gc
