@@ -5,17 +5,22 @@ from __future__ import annotations
 import time
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
+from math import inf
 
 from covey.util.unexpected import note
 
 from .losses import Losses
-from .message import Messages, overhead_of, size_of
+from .message import LIST_OVERHEAD, OBJECT_OVERHEAD, Messages, overhead_of, size_of
 from .state.marks import is_state
 
 MESSAGES_LIMIT = 500_000
 _MAX_QUEUED_BYTES = 256 << 20
 """Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted. The size counts only
-their data, so the number bounds the memory of small ones."""
+their data."""
+_MAX_FOOTPRINT = 128 << 20
+_SMALL = 1024
+"""A further limit, for the memory of small messages: their overhead, and up to `_SMALL` bytes of data for each. It
+applies when messages without `wait=True` arrive."""
 _HIGH_WATER_MARK = 25_000
 """Queue length above which publishers with `wait=True` are paused. The rest is room for what is on its way."""
 _MAX_UNREAD_FACTOR = 1.4
@@ -95,8 +100,15 @@ class MessageQueue:
         self._bytes += size
         if waits and size > self._largest:
             self._largest = max(self._largest, size // len(messages))
-        if self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT:
-            self._make_room()
+        is_too_large = self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT
+        may_exceed_footprint = waiting > _HIGH_WATER_MARK and not waits
+        if is_too_large or (may_exceed_footprint and self._footprint() > _MAX_FOOTPRINT):
+            self._make_room(inf if waits else _MAX_FOOTPRINT)
+
+    def _footprint(self) -> int:
+        """Return what counts towards `_MAX_FOOTPRINT`. Reserved messages have limits of their own."""
+        count = self._waiting - self._reserved_count
+        return _footprint_of(len(self._batches), count, self._bytes - self._reserved_bytes)
 
     def queued_batches(self) -> list[Messages]:
         """Return the messages in the queue, without removing them."""
@@ -107,7 +119,7 @@ class MessageQueue:
         """A value that changes whenever the queue does."""
         return self._batches_read, self._waiting, self.dropped
 
-    def _make_room(self) -> None:
+    def _make_room(self, max_footprint: float) -> None:
         """Drop the oldest messages, or set aside those that must not be lost, until the queue is within its limits."""
         if self._queued_values is None:
             self._queued_values = Counter(
@@ -118,7 +130,9 @@ class MessageQueue:
             excess_bytes = self._bytes - self._reserved_bytes - self.max_bytes
             excess = self._waiting - self._reserved_count - MESSAGES_LIMIT
             excess_by_size = excess_bytes * len(messages) // max(1, size)
-            count = min(len(messages), max(excess, excess_by_size))
+            excess_footprint = int(max(0, self._footprint() - max_footprint))
+            excess_by_footprint = excess_footprint * len(messages) // _footprint_of(1, len(messages), size)
+            count = min(len(messages), max(excess, excess_by_size, excess_by_footprint))
             if count <= 0:
                 return
             if waits:
@@ -249,6 +263,10 @@ class MessageQueue:
                 self.drain_callbacks.append(callback)  # Keep the callback, so that the next read retries it.
                 note("a subscription that is read again", error)
                 return
+
+
+def _footprint_of(batches: int, count: int, size: int) -> int:
+    return batches * LIST_OVERHEAD + count * OBJECT_OVERHEAD + min(size, count * _SMALL)
 
 
 def _values_in(messages: Messages) -> dict[int, _Series]:
