@@ -55,6 +55,18 @@ def is_normal_end(error: BaseException | None) -> bool:
     return error is None or isinstance(error, GeneratorExit)  # The consumer of a generator may stop early.
 
 
+def has_given_up(error: BaseException | None) -> bool:
+    """Return whether a signal or a timeout has ended a block with this exception. Its program must then end soon."""
+    if any(stop.received for stop in _active):
+        return True
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(has_given_up, error.exceptions))
+    if isinstance(error, SystemExit):
+        # By convention, a signal ends a program with the status 128 plus its number.
+        return (isinstance(error.code, int) and error.code > 128) or _comes_from_handler(error)
+    return isinstance(error, TimeoutError)
+
+
 def _comes_from_handler(error: BaseException) -> bool:
     """Return whether a signal's handler has raised an exception, as `lambda *_: sys.exit()` does."""
     installed = map(signal.getsignal, signal.valid_signals())

@@ -9,11 +9,16 @@ from uuid import UUID
 
 from covey.messaging.waiting import Pending
 from covey.util import timeouts
+from covey.util.logs import get_logger
 from covey.util.patience import Patience
 
 from ..host import TopicHost
 from .xpub import PublisherSocket
 
+_log = get_logger(__name__)
+
+REPORT_AFTER: Final = 5.0
+"""Seconds after which the log names a subscriber for which `publish` waits."""
 _CHECKS_PER_TURNOVER: Final = 4
 """The peers are checked this many times while the recent batches are replaced once. A check for each message would be
 slow in a large mesh. A wait begins at half of `Recent.max_size`, so one further interval still fits."""
@@ -39,6 +44,7 @@ class Newcomers:
         self._patience: dict[UUID, Patience] = {}
         """The time of each newcomer that is being waited for."""
         self._given_up: set[UUID] = set()
+        self._reported: set[UUID] = set()
 
     def note_messages(self, name: str, size: int) -> bool:
         """Record that this many bytes are about to be published on a topic, and return whether to `wait` first."""
@@ -89,7 +95,17 @@ class Newcomers:
         self._given_up.update(
             uuid for uuid in endangered if not self._patience_for(uuid, began).lasts([uuid])
         )
-        return self._recipients.connecting([uuid for uuid in endangered if uuid not in self._given_up])
+        awaited = [uuid for uuid in endangered if uuid not in self._given_up]
+        self._reported &= newcomers
+        if self._clock() >= began + REPORT_AFTER:
+            self._report(awaited)
+        return self._recipients.connecting(awaited)
+
+    def _report(self, awaited: list[UUID]) -> None:
+        for uuid in {*awaited} - self._reported:
+            self._reported.add(uuid)
+            name = self._host.name_of(uuid)
+            _log.warning("publish(..., wait=True) waits for subscriber %r, which has yet to connect", name)
 
     def _patience_for(self, uuid: UUID, began: float) -> Patience:
         if uuid not in self._patience:

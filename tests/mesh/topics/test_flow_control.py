@@ -214,7 +214,7 @@ async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe,
     await subscribe("t")
     link_of(reader).pause_reading()
     data, count = bytes(4 << 20), 0
-    while not publisher._is_congested("t"):
+    while not publisher._congested("t"):
         publisher.publish("t", data, WAITED)
         count += 1
     assert 4 <= count < 16

@@ -75,10 +75,24 @@ class Site:
         await self.uploader.run(self.node.publish_many(TOPIC, [bytes(1000)] * LINES, wait=True))
         await asyncio.sleep(1)
 
+    async def publish(self, value):
+        await self.uploader.run(self.node.publish(TOPIC, value, wait=True))
+        await asyncio.sleep(1)
+
+    async def flush_fails(self):
+        try:
+            await self.uploader.run(self.node.flush(timeout=60))
+        except TimeoutError as error:
+            if "has left" not in str(error):
+                raise
+            return True
+        return False
+
     async def dropped(self):
-        """Return the count after `flush`, which leaving must not change."""
-        await self.uploader.run(self.node.flush(timeout=60))
+        """Return the count after `flush`, which raises unless it is 0. Leaving must not change it."""
+        has_failed = await self.flush_fails()
         dropped = self.node.statistics().publish_dropped
+        assert has_failed == bool(dropped)
         await asyncio.sleep(10)
         await self.uploader.exit()
         assert self.node.statistics().publish_dropped == dropped
@@ -123,6 +137,47 @@ async def test_a_successor_does_not_hide_what_its_predecessor_has_left_behind(wo
     await asyncio.sleep(0.5)
     await site.collector("successor")
     assert await site.dropped() > LINES / 2
+
+
+@simulated
+async def test_a_successor_that_starts_early_does_not_hide_the_older_messages(world):
+    site = await Site(world).start()
+    collector = await site.collector("archive")
+    await site.upload()
+    await site.collector("successor")
+    await asyncio.sleep(0.5)
+    await collector.end("leaves")
+    assert await site.dropped() > LINES / 4
+
+
+@pytest.mark.parametrize(
+    ("steps", "fails"),
+    [
+        ("publish stop publish start publish", True),
+        ("stop publish start publish", True),
+        ("publish stop start publish", False),
+        ("publish publish stop", False),
+        ("publish flush stop publish flush publish start publish", False),
+        ("publish stop flush publish start", False),
+    ],
+)
+@simulated
+async def test_a_restart_fails_a_slow_upload_only_if_no_flush_separates_it_from_the_gap(world, steps, fails):
+    site = await Site(world).start()
+    collector = await site.collector("archive")
+    await site.uploader.run(site.node.wait_subscribed(TOPIC))
+    for step in steps.split():
+        if step == "publish":
+            await site.publish("line")
+        elif step == "flush":
+            assert not await site.flush_fails()
+        elif step == "stop":
+            await collector.end("leaves")
+        else:
+            await site.collector("successor")
+        await asyncio.sleep(1)
+    assert await site.flush_fails() == fails
+    assert not await site.flush_fails()
 
 
 @pytest.mark.parametrize("how", ["unsubscribes", "leaves"])

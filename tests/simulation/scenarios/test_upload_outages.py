@@ -233,3 +233,45 @@ async def test_a_first_message_survives_an_outage_of_two_minutes(world, publishe
     await outage
     await asyncio.sleep(15)
     assert siren.values == ["alarm"]
+
+
+@pytest.mark.parametrize(
+    ("error", "outlasts"),
+    [(SystemExit(1), True), (TimeoutError(), False)],
+    ids=repr,
+)
+@simulated
+async def test_only_a_signal_or_a_timeout_ends_an_upload_during_an_outage(world, error, outlasts):
+    site = await Site(world).open()
+    collector = await site.reader()
+    await site.expect()
+    outage = asyncio.create_task(site.outage(collector, 40))
+    await asyncio.sleep(8)
+    await site.uploader.run(site.node.publish(TOPIC, (0, b""), wait=True))
+    seconds = await site.duration_of(site.uploader.run(site.node.__aexit__(type(error), error, None)))
+    await outage
+    assert (seconds > 15, numbers(collector)) == (outlasts, [0] * outlasts)
+
+
+@pytest.mark.parametrize("has_met", [True, False])
+@pytest.mark.parametrize("block", [3, 20])
+@simulated
+async def test_the_log_names_a_subscriber_for_which_publish_has_waited_five_seconds(
+    world, caplog, monkeypatch, has_met, block
+):
+    monkeypatch.setattr("covey.mesh.topics.publishing.recipient.MAX_QUEUED_BYTES", 200_000)
+    site = Site(world)
+    notebook = await site.reader("notebook")
+    await asyncio.sleep(5)
+    if has_met:
+        await site.open()
+        await site.expect()
+    notebook.block(block)
+    if not has_met:
+        await site.open()
+    site.uploader.host.interface.bandwidth = 100_000_000
+    for _ in range(8):  # The kernels take the first megabytes.
+        await site.upload(flushes=False)
+    await site.uploader.exit()
+    assert numbers(notebook) == 8 * BLOCKS
+    assert caplog.text.count("waits for subscriber 'notebook'") == (block > 5)

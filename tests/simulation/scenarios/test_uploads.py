@@ -19,8 +19,8 @@ async def start_pair(world, *, small_mesh=16):
     return [await start(world.host(name, lan), small_mesh=small_mesh) for name in ("uploader", "archive")]
 
 
-async def flush_in_vain(uploader):
-    with pytest.raises(TimeoutError, match="'archive' has died"):
+async def flush_in_vain(uploader, fate="died"):
+    with pytest.raises(TimeoutError, match=f"'archive' has {fate}"):
         await uploader.run(uploader.node.flush())
 
 
@@ -128,7 +128,7 @@ async def test_messages_that_wait_for_a_subscriber_are_counted_if_it_ends(world,
     else:
         archive.host.unplug()
     await last
-    await (uploader.run(node.flush(timeout=60)) if fault == "goodbye" else flush_in_vain(uploader))
+    await flush_in_vain(uploader, "left" if fault == "goodbye" else "died")
     assert (node.statistics().publish_dropped, len(warnings(caplog))) == (1, 1)
 
 
