@@ -13,7 +13,7 @@ from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin, get_t
 from msgspec import Raw, inspect, msgpack
 
 from .model_reader import ModelReader
-from .models import is_alias, is_protobuf, is_pydantic, origin_of
+from .models import StandIn, is_alias, is_protobuf, is_pydantic, origin_of
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
 """The types that MessagePack is decoded to if the application names none, apart from arrays."""
@@ -212,7 +212,7 @@ def _parts(info: inspect.Type, *, only_required: bool) -> list[inspect.Type]:
 
 def _can_be_decoded(kind: Any) -> bool:
     """Return whether a class that msgspec does not know can be the type of a value all the same."""
-    if is_pydantic(kind) or is_protobuf(kind):
+    if is_pydantic(kind) or is_protobuf(kind) or isinstance(kind, StandIn):
         return True
     numpy = sys.modules.get("numpy")
     candidates = _DECODED_TYPES if numpy is None else (*_DECODED_TYPES, numpy.ndarray)

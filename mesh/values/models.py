@@ -7,6 +7,7 @@ and `model_reader.py` builds them again.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
 from importlib import import_module
 from types import UnionType
@@ -26,6 +27,19 @@ freed."""
 def origin_of(kind: Any) -> Any:
     """Return a generic class without its arguments."""
     return get_origin(kind) or kind
+
+
+type Read = Callable[[Any, Any], Any]
+"""Converts a plain value, the second argument, to a type."""
+
+
+class StandIn(type):
+    """A class that msgspec does not know, so that it passes the plain value to a hook, which calls `build`."""
+
+    build: Callable[[Any, Read], Any]
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return True  # msgspec checks the result of its hook, which has the replaced type.
 
 
 def is_alias(kind: Any) -> bool:
