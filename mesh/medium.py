@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from covey.discovery.tipc.core import ServiceNames
 
     from .events import ClusterEvent
+    from .roster.keeper import RosterKeeper
 
 
 class MediaCodecs(Protocol):
@@ -108,3 +109,5 @@ class DiscoveryContext(Value):
     """Called when TIPC cluster nodes or links go up or down."""
     port: int = PORT
     """UDP port of beacons."""
+    roster: RosterKeeper | None = None
+    """Is told of nodes that may be members, but have another secret."""

@@ -22,6 +22,8 @@ def pairing_remedy(secret: Secret, mesh: str, *, is_local: bool = False) -> str:
     Args:
         is_local: whether that node runs on this machine.
     """
+    if secret.member is not None and not secret.member.is_member:
+        return removal_advice(mesh)
     if secret.source is SecretSource.GIVEN:
         return ""
     others = memberships().keys() - {mesh, DEFAULT_MESH} if secret.source.is_private else ()
@@ -56,6 +58,14 @@ def outdated_secret_remedy(mesh: str, *options: str, is_local: bool = False) -> 
         condition = "this machine was off while the secret was replaced"
     invite = invite_command(mesh, *options)
     return f"if {condition}, run `{invite}` there, and the command that it prints here, with --replace"
+
+
+def removal_advice(mesh: str) -> str:
+    """Return what a machine says once it has learned that a removal excludes it."""
+    return (
+        f"this machine was removed from the mesh {mesh!r}, or was not listed when another one was removed; to return, "
+        f"run `{invite_command(mesh)}` on a member, and the command that it prints here"
+    )
 
 
 def seed_remedy(secret: Secret, mesh: str, seed: str) -> str:

@@ -11,7 +11,7 @@ from covey.util.bounded import MAX_NODES, BoundedTable, NodeTable
 from covey.util.unexpected import contained
 
 from ..medium import SightingSink
-from ..record import Record
+from ..record import Discard, Record
 from ..sighting import Sighting
 from .wire import GossipCodec
 
@@ -33,6 +33,7 @@ class SightingReporter:
         limit: the maximum number of tuples that are remembered.
         watch_time: seconds for which a missing node's tuple is watched without a refresh.
         is_missing: returns whether a node has not been reached, and so should be reported again.
+        on_foreign: called for each new tuple of another mesh or secret.
     """
 
     def __init__(
@@ -45,7 +46,9 @@ class SightingReporter:
         limit: int,
         watch_time: float,
         is_missing: Callable[[UUID], bool],
+        on_foreign: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_foreign = on_foreign
         self._is_missing = is_missing
         self._own = own
         self._codec = codec
@@ -97,7 +100,9 @@ class SightingReporter:
             return
         with self._contained:
             record = self._codec.decode(key, value)
-            if isinstance(record, Record) and record.uuid != self._own and self._accept(key, value, record):
+            if record is Discard.FOREIGN:
+                self._on_foreign()
+            elif isinstance(record, Record) and record.uuid != self._own and self._accept(key, value, record):
                 self._report(key, value, record, now)
 
     def handle_refresh(self, key: str, now: float) -> None:

@@ -12,6 +12,9 @@ from covey.errors import ProtocolError
 
 MAGIC: Final = b"CVL\x01"
 HEAD_SIZE: Final = 7
+COMPARE: Final = 9
+COMPARE_HEAD: Final = MAGIC + bytes((COMPARE, 0, 0))
+"""Asks a mailbox or a hub to compare lists of members (`docs/internals/wire/members.md`)."""
 MAX_CONTENT: Final = 9216
 """The content may include the sender's certificate."""
 TICKET_SIZE: Final = 16

@@ -23,7 +23,7 @@ from covey.util.values import Value
 
 from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
-from .framing import HEAD_SIZE, NONCE_SIZE, CallAnswer, Target
+from .framing import COMPARE, COMPARE_HEAD, HEAD_SIZE, NONCE_SIZE, CallAnswer
 from .passing import Splice, WorkShare
 from .sequences import SequenceNumbers
 from .sockets import Reception
@@ -44,8 +44,9 @@ _CHECK_INTERVAL = 1.0
 have to verify a signature, but a revoked member keeps its relayed connections for up to two intervals."""
 _ACK_POLL_INTERVAL = 0.05
 """Seconds between checks whether a NOTIFY or probe was acknowledged; the kernel has no event for that."""
-Adopt = Callable[[socket.socket, Target, str], None]
-"""Adopts a member's connection as if it had arrived at this node's own port; the string is the member's address."""
+Adopt = Callable[[socket.socket, int, str], None]
+"""Adopts a connection as if it had arrived at this node's own port. The number is a `Target` or `COMPARE`, and the
+string is the caller's address."""
 _Partner = asyncio.Future[socket.socket | None]
 """The second connection of a pair; None if the callee has left the hub."""
 
@@ -193,6 +194,9 @@ class RelayHub(Reception):
     # -- connections to be joined
 
     async def _handle_connection(self, sock: socket.socket, data: bytes) -> None:
+        if data == COMPARE_HEAD:
+            self._own.adopt(sock, COMPARE, _address_of(sock))
+            return
         request = decode(data, self._own.sealing)
         if isinstance(request, CallMember | Invite) and request.nonce != self.nonce:
             await self._loop.sock_sendall(sock, bytes((CallAnswer.WRONG_NONCE,)) + self.nonce)

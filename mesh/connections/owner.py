@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
 
 if TYPE_CHECKING:
+    import socket
+
     from covey.discovery.announce.announcer import Announcer
     from covey.discovery.announce.census import CensusRequest
     from covey.discovery.announce.listener import AnnouncementListener
@@ -16,13 +18,19 @@ if TYPE_CHECKING:
 
     from ..events import AnyEvent
     from ..peer import Peer
+    from ..roster.keeper import RosterKeeper
     from ..topics.manager import Topics
     from ..zre.identity import OwnNode
     from .listener import PeerListener
 
 
 class AnnouncementChecks(Protocol):
-    """The checks that the node's security mode applies to announcements."""
+    """The checks that the node's security mode applies to announcements, and its list of members."""
+
+    roster: RosterKeeper | None
+
+    def accept_comparison(self, sock: socket.socket) -> None:
+        """Take ownership of a connection that has asked to compare lists of members."""
 
     def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
         """Return an advertisement without the groups and services that its node may not use."""
