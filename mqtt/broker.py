@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
+from covey.mesh.internal import check_single_topic
 from covey.mesh.values.codec import EncodingName
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
@@ -232,11 +233,18 @@ class Broker:
         self._publish_locally(guest, batch)
         return await self.exchange.mesh.publish_and_count(batch, encoding)
 
-    def forget(self, guest: Guest, topic: str) -> None:
-        """Delete the current value of a topic, as an empty retained message does."""
+    async def forget(self, guest: Guest, topic: str) -> None:
+        """Delete the current value of a topic, as an empty retained message does.
+
+        Raises:
+            OptionError: the name stands for several topics.
+        """
         batch = Batch(topic, [b""], 1, retain=True)
+        self.gate.check_publication(guest, batch)
+        if self.exchange.retention.messages.get(topic) is None:
+            await check_single_topic(self._node, topic)
         self._publish_locally(guest, batch)
-        self.exchange.mesh.publish(batch)
+        await self.exchange.mesh.publish_and_count(batch, "any")
 
     def _publish_locally(self, guest: Guest, batch: Batch) -> None:
         self.gate.check_publication(guest, batch)

@@ -2,6 +2,6 @@
 
 from .address import BrokerAddress
 from .bridge import Bridge
-from .route import HEADER, BridgeRoute
+from .route import BridgeRoute
 
-__all__ = ["HEADER", "Bridge", "BrokerAddress", "BridgeRoute"]
+__all__ = ["Bridge", "BrokerAddress", "BridgeRoute"]

@@ -8,7 +8,7 @@ import os
 import sqlite3
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from itertools import count
 from typing import NamedTuple
 
@@ -63,6 +63,8 @@ class Contents(NamedTuple):
 
     retained: list[RestoredMessage]
     sessions: list[StoredSession]
+    written_at: float
+    """The Unix time of the last write."""
     next_write_at: float
     """The Unix time by which a broker that was not idle would have written again."""
     stop: Stop
@@ -154,7 +156,8 @@ class BrokerFile:
         self._retained.changed = set()
         for row in rows:
             self._retained.predecessors.restore(row.topic, row.entries)
-        return Contents([row.restored() for row in rows], sessions, written_at + self._commit_interval, stop)
+        retained = [row.restored() for row in rows]
+        return Contents(retained, sessions, written_at, written_at + self._commit_interval, stop)
 
     def _open(self, cleanup: ExitStack) -> _Tables:
         if not self._is_default:
@@ -225,6 +228,10 @@ class BrokerFile:
         sessions = read_sessions(database, self.journal)
         tables = _Tables(float(written_at), read_retained(database), sessions, stop)
         execute("COMMIT")
+        if row is not None:
+            # If the record stayed, the run after a crash would deliver the messages since that stop again.
+            with suppress(sqlite3.OperationalError):  # A broker must also start on a full disk.
+                execute("DELETE FROM last_stop")
         return tables
 
     def _set_aside_retained(self) -> None:

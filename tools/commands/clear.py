@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import re
-from contextlib import suppress
-from math import inf
 from typing import TYPE_CHECKING
 
 import click
 
-from covey.errors import NotStored, PermissionDenied
+from covey.errors import IncompleteResult, NotStored, OptionError, PermissionDenied
 from covey.tools.advice import printable
 from covey.tools.nodes import failure_text, open_node, require_publish_permission
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
-from covey.util import timers
+from covey.tools.typed_text import typed_name
 
 from .pub import storing_timeout, wait_for_subscribers
 
@@ -27,16 +24,16 @@ _LOOKUP_TIME = 1.0
 
 
 @click.command(cls=MeshCommand, short_help="Delete the current value of a topic.")
-@click.argument("topic")
+@click.argument("topic", type=typed_name)
 @mesh_options
 @wait_option("How long to look for nodes.")
 @json_option
 def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> int:
-    """Delete the value that keepers and MQTT brokers have for TOPIC, which is one topic and not a pattern.
+    """Delete the value of TOPIC at keepers, MQTT brokers and the programs that keep it.
 
-    Running subscribers get an empty message. The topic's history stays, and so do the values that running programs
-    keep. A TOPIC that looks like a pattern, such as house/ or 'house/*', is refused unless that very topic has a
-    value. The exit status is then 1, and also if no keeper or broker confirms the deletion, or one fails to store it.
+    Running subscribers get an empty message, and the topic's history stays. TOPIC is one topic, not a pattern. If it
+    has no value itself, but has values below it or looks like house/ or 'house/*', it is refused. The exit status is
+    then 1, and also if no keeper or broker confirms the deletion, or one fails to store it.
     """
     node = open_node(options, explains_itself=True)
 
@@ -45,27 +42,28 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
         async with node:
             require_publish_permission(node, topic)
             await wait_for_subscribers(node, wait)
-            if _looks_like_pattern(topic) and not await _has_value(node, topic, storing_timeout(wait)):
-                write_notice(
-                    f"nothing was cleared: {printable(repr(topic))} has no value, and clear takes one topic, not a"
-                    " pattern; list the topics with `covey get`, and clear them one by one"
-                )
-                return 1
+            # Keepers name a silent writer only for as long as its value is current.
+            _, earlier_silence = await _find_holders(node, topic)
             try:
                 names = await node.clear(topic, timeout=storing_timeout(wait))
+            except OptionError as error:
+                write_notice(f"nothing was cleared: {printable(error.reason)}")
+                return 1
             except NotStored as error:
                 names = error.stored_by
                 problem = failure_text(node, str(error))
-            program = await _program_that_keeps(node, topic) if node.peers() else None
+            holders, silence = await _find_holders(node, topic)
         if as_json:
             write_json({"topic": topic, "confirmed_by": names})
         elif names:
             write_line(f"cleared {printable(topic)} at {', '.join(map(printable, names))}")
-        if program is not None:
+        for holder in holders:
             write_notice(
-                f"{printable(program)} is running and still keeps a value on {printable(topic)}; it goes when that"
+                f"{printable(holder)} is running and still keeps a value on {printable(topic)}; it goes when that"
                 " program stops or forgets it"
             )
+        if names and (silence := silence or earlier_silence):
+            write_notice(printable(f"a node may still keep a value on {topic}: {silence}"))
         if problem:
             write_notice(problem)
         return 1 if problem else 0
@@ -73,32 +71,17 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
     return run_interruptible(clear)
 
 
-def _looks_like_pattern(topic: str) -> bool:
-    from covey.mesh.topics.pattern import without_mqtt
+async def _find_holders(node: Node, topic: str) -> tuple[list[str], str]:
+    """Return the names of the running programs that keep a value on a topic, and why those may not be all."""
+    from covey.mesh.topics.pattern import pattern_for
 
-    return topic[-1:] in ("", "/") or "*" in without_mqtt(topic)
-
-
-async def _has_value(node: Node, topic: str, timeout: float) -> bool:
-    """Return whether one topic has a value, even if its name has a star."""
-    from covey.mesh.internal import even_if_incomplete
-
-    values = await even_if_incomplete(node.get(_pattern_for(topic), exact=True, timeout=timeout))
-    return any(value.topic == topic for value in values)
-
-
-def _pattern_for(topic: str) -> str:
-    """Return a valid pattern that matches a topic. Patterns cannot escape a star, but one matches any run of them."""
-    return re.sub(r"\*+", "*", topic)
-
-
-async def _program_that_keeps(node: Node, topic: str) -> str | None:
-    """Return the name of the running program whose value is current in spite of the deletion, if one is found."""
-    from covey.mesh.internal import current_values
-
-    with suppress(TimeoutError, PermissionDenied):
-        async with timers.timeout(_LOOKUP_TIME):
-            for value in await current_values(node, _pattern_for(topic), inf, exact=True):
-                if value.topic == topic and not (value.deleted or value.stored):
-                    return value.publisher.name
-    return None
+    values = []
+    silence = ""
+    try:
+        values = await node.get(pattern_for(topic), exact=True, timeout=_LOOKUP_TIME)
+    except IncompleteResult as error:
+        values = error.partial
+        silence = error.reason
+    except PermissionDenied, OptionError:
+        pass  # The topic can be deleted, but not read.
+    return sorted({one.publisher.name for one in values if one.topic == topic and not one.stored}), silence

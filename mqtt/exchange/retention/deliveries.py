@@ -78,6 +78,8 @@ class Deliveries:
         self._received_before: dict[str, int] = {}
         """The result of `received` in the broker's previous run, for the topics that have had no value since."""
         self._restored_at = _BEFORE_ALL
+        self._downtime = math.inf, math.inf
+        """The Unix times of the previous run's last write, and of this run's start."""
 
     # -- restarts
 
@@ -92,10 +94,23 @@ class Deliveries:
                 received[topic] = published
         return received
 
-    def restore(self, received: Mapping[str, int]) -> None:
-        """Record that the present subscriptions, which come from the file, have received these values."""
+    def restore(self, received: Mapping[str, int], written_at: float) -> None:
+        """Record that the present subscriptions come from a file of this Unix time, and have received these values."""
+        self._downtime = written_at, time.time()
         self._received_before = dict(received)
         self._restored_at = Instant(time.perf_counter())
+
+    def offer_missed_deletion(self, topic: str, sent: Date) -> None:
+        """Deliver a deletion from the broker's downtime to the restored subscriptions, unless they have later news."""
+        began, ended = self._downtime
+        if not began < sent <= ended or hash(topic) in self._seen:
+            return
+        batch = Batch(topic, [b""], 1, retain=True)
+        deliveries = [*self._router.restored_deliveries(batch)]
+        for part, recipient in deliveries:
+            recipient.session.deliver(part, recipient)
+        if deliveries:
+            self._mark_seen(batch, sent)
 
     def follow_step(self, step: float) -> None:
         """Move the recorded dates, because the clock was set forward by some seconds."""
@@ -278,6 +293,16 @@ class Deliveries:
     def has_routed_last_words(self, topic: str) -> bool:
         """Whether subscribers have got last words on a topic, and no value since."""
         return hash(topic) in self._last_words
+
+    def withdraw_last_words(self, topic: str, is_peer: Callable[[UUID], bool]) -> None:
+        """Repeat the deletion of a topic whose subscribers are left with the last words of a node that has returned."""
+        will = self._last_words.get(hash(topic))
+        if will is None or not is_peer(will.publisher.uuid):
+            return
+        deleted_at = self._messages.deleted.get(topic)
+        if deleted_at is not None and self._messages.get(topic) is None:
+            del self._last_words[hash(topic)]
+            self.correct(Batch(topic, [b""], 1, retain=True), deleted_at)
 
     def repeat_will(self, will: TopicMessage[Any]) -> None:
         """Repeat a retained will that is current, if subscribers have got the last words of another node after it."""

@@ -103,6 +103,7 @@ class ProgramValues:
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
         self._messages.predecessors.replace_pending(topic, sent)
         self._messages.predecessors.add(topic, Predecessor.of_value(deletion))
+        self._deliveries.offer_missed_deletion(topic, sent)
         if deletion.stored:  # A deletion that is not from a keeper reaches subscribers as a live message.
             self._deliveries.offer_deletion(topic, sent)
 

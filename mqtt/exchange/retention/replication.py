@@ -223,6 +223,8 @@ class Replication:
             self._deliveries.offer_copy_later(batch, dating.sent)
         elif change.payload:
             self._deliveries.offer(batch, max(change.at, known_at), published)
+        else:
+            self._deliveries.offer_missed_deletion(topic, dating.sent)
         return True
 
     def record_change(self, change: Retained, broker: UUID, sent: Date) -> None:

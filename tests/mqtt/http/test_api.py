@@ -685,15 +685,23 @@ async def test_a_stream_selects_whole_levels_or_one_topic(http, query, topics):
 
 
 @pytest.mark.integration
-async def test_likely_mistakes_keep_their_status_and_are_explained_once(http, caplog):
+async def test_likely_mistakes_are_refused_and_other_options_are_explained_once(http, caplog):
     async with http() as (session, _, _):
         for method, path, status in 2 * [
-            ("PUT", "temp?retain=1", 200),
+            ("PUT", "temp?retain=1", 400),
+            ("POST", "badge?tag=04A3F2", 200),
+            ("PUT", "bare?keep", 200),
+            ("GET", "bare", 200),
+            ("PUT", "empty?keep=", 200),
+            ("GET", "empty", 404),
             ("PUT", "n/1?keep=1&_=123", 200),
+            ("DELETE", "n", 400),
+            ("DELETE", "n/", 400),
+            ("DELETE", "n/*", 400),
+            ("DELETE", "n/+", 400),
+            ("DELETE", "n/%23", 400),
+            ("PUT", "n/?keep=1", 200),
             ("DELETE", "n/", 204),
-            ("DELETE", "n/*", 204),
-            ("DELETE", "n/+", 204),
-            ("DELETE", "n/%23", 204),
             ("DELETE", "n/c++", 204),
             ("GET", "n/1?exact=1", 200),
         ]:
@@ -702,8 +710,22 @@ async def test_likely_mistakes_keep_their_status_and_are_explained_once(http, ca
         async with session.get("/topics/tele/+/LWT") as answer:
             assert answer.status == 404
             assert "did you mean tele/*/LWT?" in await answer.text()
-    assert caplog.text.count("unknown option") == caplog.text.count("option 'retain'") == 1
-    assert caplog.text.count("not a pattern") == 4
+        for option in ("tags=board=stm32", "peer=bench", "all"):
+            assert await status_of(session.post(f"/services/flash?{option}", data="1")) == 400
+    assert caplog.text.count("unknown option") == caplog.text.count("option 'tag'") == 1
+
+
+@pytest.mark.integration
+async def test_a_program_has_released_its_value_when_its_deletion_is_answered(http, loopback):
+    async with covey.Node(interface=loopback) as detector, http() as (session, _, _):
+        await detector.publish("alarm", "on", keep=True)
+
+        async def is_served():
+            return await status_of(session.get("/topics/alarm")) == 200
+
+        await until(is_served)
+        assert await status_of(session.delete("/topics/alarm")) == 204
+        assert not await is_served()
 
 
 @pytest.mark.integration

@@ -192,12 +192,3 @@ async def test_only_peers_that_may_subscribe_to_a_topic_are_asked(world, tmp_pat
     )
     assert [await house.command(pub, "1", "--retain"), await house.command(clear)] == [0, 0]
     assert asked == {keeper.node.uuid}
-
-
-@simulated
-async def test_clear_names_a_running_program_whose_value_stays(world, tmp_path, capsys):
-    house = House(world, tmp_path)
-    await house.keeper()
-    await house.publish(await house.node("panel"), b"closed", keep=True)
-    assert await house.command(clear) == 0
-    assert "panel is running and still keeps a value" in capsys.readouterr().err

@@ -56,7 +56,8 @@ async def test_a_replaced_value_is_not_served_while_its_writer_runs(world, tmp_p
         assert flags(await house.follow(latest=latest)) == [(b"21", True, False)]
     assert flags(running) == [(b"18", False, False), (b"21", False, False)]
     await keeper.exit()
-    assert await house.get() == []
+    stranger = await house.node("display")
+    assert await stranger.run(stranger.node.get(TOPIC)) == []
 
 
 @pytest.mark.parametrize("writer", ["running", "stopped", "far", "gone"])
@@ -208,7 +209,8 @@ async def test_an_unconfirmed_value_is_kept_until_a_keeper_has_it(world, tmp_pat
     await asyncio.sleep(15)
     assert await house.get() == [b"18"]
     await keeper.exit()
-    assert await house.get() == []
+    stranger = await house.node("display")
+    assert await stranger.run(stranger.node.get(TOPIC)) == []
 
 
 @simulated

@@ -50,11 +50,13 @@ class House:
         await asyncio.sleep(2)
         return process
 
-    async def broker(self, name="broker", file=None, limits=None):
+    async def broker(self, name="broker", file=None, limits=None, commit_interval=None):
         process = await self.node(name)
         path = str(self.folder / (file or name))
         server = await process.enter(
-            process.call(MqttServer, process.node, OpenAccess(), limits or ClientLimits(), path)
+            process.call(
+                MqttServer, process.node, OpenAccess(), limits or ClientLimits(), path, commit_interval
+            )
         )
         await process.run(server.listen(process.host.address, PORT))
         await asyncio.sleep(2)
@@ -378,18 +380,6 @@ async def test_a_keeper_does_not_bring_back_a_message_that_has_expired_after_a_r
 
 
 @simulated
-async def test_a_deletion_spares_the_value_of_a_running_program(world, tmp_path):
-    house = House(world, tmp_path)
-    await house.keeper()
-    broker, panel = await house.broker(), await house.node("panel")
-    await house.publish(panel, b"closed", keep=True)
-    assert await house.command(clear) == 0
-    assert await house.get() == await house.retained(broker) == data(await house.follow()) == [b"closed"]
-    await panel.exit()
-    assert await house.get() == await house.retained(broker) == []
-
-
-@simulated
 async def test_the_commands_fail_unless_somebody_stores_their_message(world, tmp_path, capsys):
     house = House(world, tmp_path)
     await house.follow()
@@ -520,7 +510,7 @@ async def test_clear_refuses_a_pattern_unless_that_very_topic_has_a_value(world,
     assert await run_command(house.host("shell"), clear, topic, discover="beacon") == 1
     output = capsys.readouterr()
     assert "cleared house" not in output.out
-    assert "clear takes one topic, not a pattern" in output.err
+    assert "takes one topic, not a pattern" in output.err
     await run_command(house.host("shell"), pub, topic, "22", "--retain", discover="beacon")
     assert await run_command(house.host("shell"), clear, topic, discover="beacon") == 0
     assert await run_command(house.host("shell"), clear, topic, discover="beacon") == 1

@@ -6,6 +6,7 @@ from datetime import datetime
 import pytest
 
 from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.state.marks import deletion_of
 from covey.tools.commands.sub import print_messages
 from tests.tools.fakes import FakeNode, FakeSubscription, peer
 
@@ -34,6 +35,12 @@ async def test_losses_are_reported_once(capfd: pytest.CaptureFixture[str], monke
     monkeypatch.setattr(FakeSubscription, "missed", 7)
     await print_messages(FakeNode(messages=MESSAGES), [""], 2, as_json=False)
     assert capfd.readouterr().err.count("7 messages missed") == 1
+
+
+async def test_json_tells_a_deletion_from_an_empty_message(capfd) -> None:
+    empty = TopicMessage("t", b"", peer(), keep=True)
+    await print_messages(FakeNode(messages=[empty, deletion_of(empty)]), [""], 2, as_json=True)
+    assert [json.loads(line).get("deleted") for line in capfd.readouterr().out.splitlines()] == [None, True]
 
 
 async def test_json_keeps_every_byte(capfd: pytest.CaptureFixture[str]) -> None:
