@@ -153,6 +153,33 @@ async def test_the_loop_gets_a_pause_after_a_long_block(enter, monkeypatch, prog
     assert work.count_pauses() >= 2
 
 
+@pytest.mark.parametrize(
+    "send",
+    [
+        pytest.param(lambda node: node.publish("t", 1), id="publish"),
+        pytest.param(lambda node: node.publish("t", 1, wait=True), id="publish with wait"),
+        pytest.param(lambda node: node.publish_many("t", [1, 2]), id="publish_many"),
+        pytest.param(lambda node: node.whisper("other", b""), id="whisper"),
+        pytest.param(lambda node: node.shout("group", b""), id="shout"),
+    ],
+)
+async def test_the_first_message_after_a_block_lets_the_loop_run(enter, monkeypatch, send):
+    monkeypatch.setattr(time_slices, "_SHORTEST_TICK", 0.001)
+    monkeypatch.setattr(time_slices, "_LONGEST_TICK", 0.001)
+    monkeypatch.setattr(time_slices, "_OVERDUE", 0.005)
+    await enter("other")
+    node = await enter("node")
+    await node.wait_for_peers(1, timeout=60)
+    await send(node)
+    for _ in range(3):
+        await asyncio.sleep(0.02)
+        has_run = asyncio.Event()
+        asyncio.get_running_loop().call_soon(has_run.set)
+        Work()()
+        await send(node)
+        assert has_run.is_set()
+
+
 @pytest.mark.parametrize("send", ["whisper", "shout"])
 async def test_a_pause_does_not_reorder_tasks_that_each_send_a_message(enter, send):
     node, other = await enter("node"), await enter("other")

@@ -10,16 +10,24 @@ The calls of one loop share that pause. Otherwise one slow reader would block th
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from math import inf
 from time import monotonic
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 _TIME_SLICE = 0.01
 """Seconds for which calls may return without yielding. An iteration of the loop would cost too much for each call."""
 _LONG_BLOCK = 0.05
 """Seconds of blocking from which single iterations would stretch a handshake to most of a second."""
 _PAUSE_SHARE = 0.02
-_MAX_PAUSE = 0.05
-"""Seconds that suffice for a handshake on a LAN."""
+_MAX_PAUSE = 0.5
+"""Seconds that suffice to meet a newcomer and subscribe there, also on Wi-Fi or on a loaded machine."""
+_SHORTEST_TICK = 0.25
+_LONGEST_TICK = 20.0
+"""The range of seconds between the ticks of a `BlockWatch`. Two unnoticed blocks stay below the minute after which a
+silent member counts as dead."""
+_OVERDUE = 1.0
+"""Seconds by which a tick must be late to prove a block. A loaded machine delays timers by less."""
 
 _pause_ends: WeakKeyDictionary[asyncio.AbstractEventLoop, float] = WeakKeyDictionary()
 
@@ -44,6 +52,47 @@ async def let_loop_run(blocked: float) -> None:
     await asyncio.sleep(0)  # Other tasks that block in this iteration prolong the pause.
     if left := pause_left():
         await asyncio.sleep(left)
+
+
+class BlockWatch:
+    """Tells a sender that the program has blocked the loop before the call, which no time slice has seen.
+
+    A timer that is overdue proves the block. It ticks often after a block, and ever more rarely while there is none.
+
+    Attributes:
+        task: the task that has started the watch.
+    """
+
+    __slots__ = ("_due", "_timer", "task")
+
+    def __init__(self) -> None:
+        self.task: asyncio.Task[object] | None = None
+        self._due = inf
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Begin to watch the running loop."""
+        self.task = asyncio.current_task()
+        self._set(_SHORTEST_TICK)
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        self.task = None
+        self._due = inf
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def blocked_for(self) -> float:
+        """Return the seconds for which the loop has at least been blocked by now; 0 if no block is evident."""
+        overdue = monotonic() - self._due
+        return overdue if overdue > _OVERDUE else 0.0
+
+    def _set(self, interval: float) -> None:
+        self._due = monotonic() + interval
+        self._timer = asyncio.get_running_loop().call_later(interval, self._tick, interval)
+
+    def _tick(self, interval: float) -> None:
+        self._set(_SHORTEST_TICK if self.blocked_for() else min(2 * interval, _LONGEST_TICK))
 
 
 class TimeSlice:
@@ -100,22 +149,34 @@ class SharedSlice(TimeSlice):
     A program may create a task for each message, as `asyncio.gather` does. A pause would reorder those tasks.
     """
 
-    __slots__ = ("_task_id",)
+    __slots__ = ("_blocks", "_task")
 
-    def __init__(self) -> None:
+    def __init__(self, blocks: BlockWatch) -> None:
         super().__init__()
-        self._task_id = 0
+        self._blocks = blocks
+        self._task: Callable[[], object] = lambda: None
 
     def must_pause(self) -> bool:
         """Return whether the calling task has kept the loop for a whole slice. Another task begins a new one."""
         if monotonic() < self.ends_at:
             return False
-        if self._keeps_loop and self._task_id == id(asyncio.current_task()):
+        task = asyncio.current_task()
+        is_same_task = task is not None and task is self._task()
+        if self._keeps_loop and is_same_task:
+            return True
+        # The task that has entered the node was not created for one message, so it may pause at its first one too.
+        if self._blocks.blocked_for() and (is_same_task or task is self._blocks.task):
             return True
         self.resume()
         return False
 
+    async def pause(self) -> None:
+        """Let the loop run, and begin the next slice."""
+        note_blocking(self._blocks.blocked_for())
+        await super().pause()
+
     def resume(self, extra: float = 0.0) -> None:
         """Begin a slice for the calling task."""
-        self._task_id = id(asyncio.current_task())
+        if (task := asyncio.current_task()) is not None:
+            self._task = ref(task)
         super().resume(extra)
