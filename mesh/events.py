@@ -46,6 +46,12 @@ class Recovered(Value):
     peer: Peer
 
 
+class Restated(Value):
+    """An agent has changed the details of its machine, which include its maintenance. Kept internal, too."""
+
+    peer: Peer
+
+
 class Joined(Value):
     """A peer joined a group."""
 
@@ -182,5 +188,5 @@ PeerEvent: TypeAlias = "Entered | Exited | Evasive | Joined | Left | Offered | W
 Event: TypeAlias = "PeerEvent | Missed | ClusterEvent | Refused"
 """Anything that `Node.events` yields."""
 
-AnyEvent: TypeAlias = "Event | Recovered"
+AnyEvent: TypeAlias = "Event | Recovered | Restated"
 """Anything that the parts of a node receive."""

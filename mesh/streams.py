@@ -26,6 +26,7 @@ from .events import (
     Missed,
     Offered,
     Recovered,
+    Restated,
     Shout,
     Whisper,
     Withdrew,
@@ -305,7 +306,7 @@ class EventBus:
         # This is a list and not a generator, so that every interceptor is called.
         if self._interceptors and any([intercept(event) for intercept in self._interceptors]):  # noqa: C419
             return
-        if not isinstance(event, Recovered):
+        if not isinstance(event, (Recovered, Restated)):
             for stream in self._streams:
                 stream.put(event)
         for waiter in self._waiters:

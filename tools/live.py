@@ -19,8 +19,9 @@ from covey.mesh.events import Entered, Exited
 from covey.mesh.peer import Liveness
 from covey.tools.advice import count_text
 
+from .event_log import EventLog, LogEntry
 from .nodes import mesh_title, version_of
-from .reports import ORDERLY, event_line, shown_services, state_text
+from .reports import ORDERLY, shown_services, state_text
 from .screen import Scroller, full_screen, line_of, text_of
 
 if TYPE_CHECKING:
@@ -113,10 +114,11 @@ class AgentView:
         self._events.append(line)
 
     def handle_event(self, event: Event, now: float) -> None:
-        """Add an event to the list, and keep track of lost peers."""
-        self.note(event_line(event, now))
+        """Keep track of lost peers."""
         if isinstance(event, Entered):
             self._gone.pop(event.peer.name, None)
+        elif isinstance(event, Exited) and event.failed:
+            self._gone[event.peer.name] = (event.peer, "gone: failed", now)
         elif isinstance(event, Exited) and event.reason not in ORDERLY:
             self._gone[event.peer.name] = (event.peer, f"gone: {event.reason}", now)
 
@@ -174,13 +176,15 @@ async def report_live(node: Node, machine: Machine) -> None:
         view.press(keys)
         changed.set()
 
-    async def follow() -> None:
-        async for event in node.events():
-            view.handle_event(event, time.time())
-            changed.set()
+    async def report(entry: LogEntry) -> None:
+        if entry.line:
+            view.note(entry.line)
+        if entry.event is not None:
+            view.handle_event(entry.event, time.time())
+        changed.set()
 
     with full_screen(press, view.note) as live:
-        following = asyncio.create_task(follow(), name="events for the terminal")
+        following = asyncio.create_task(EventLog(node, report).run(), name="events for the terminal")
         try:
             while not following.done():
                 changed.clear()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -12,7 +13,12 @@ from prometheus_client.registry import Collector
 from covey.mesh.catalog.instance import Instance
 from covey.mesh.node import Node
 from covey.mesh.peer import Liveness
+from covey.tools.nodes import address_of, stated_machine
 from covey.version import __version__
+
+if TYPE_CHECKING:
+    from .lost_nodes import Loss
+    from .status import Status
 
 COUNTERS = {
     "published": "Messages published to topics.",
@@ -46,9 +52,9 @@ DNS_COUNTERS = {
 class _NodeCollector(Collector):
     """Reads the counters on each Prometheus scrape."""
 
-    def __init__(self, node: Node, dns_counters: Mapping[str, int]) -> None:
+    def __init__(self, node: Node, status: Status) -> None:
         self._node = node
-        self._dns_counters = dns_counters
+        self._status = status
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics of the node."""
@@ -72,12 +78,15 @@ class _NodeCollector(Collector):
         for state in (Liveness.ALIVE, Liveness.EVASIVE):
             peers.add_metric((state.value,), states[state])
         yield peers
+        meaning = "Peers whose programs have died of an exception."
+        yield CounterMetricFamily("covey_peer_failures", meaning, value=self._status.failures)
+        yield _lost_peers(self._status.lost())
         yield from _ports(node.instances())
         meaning = "Subscribers that receive this node's topics by multicast."
         yield GaugeMetricFamily("covey_multicast_subscribers", meaning, value=counters.multicast_subscribers)
         for name, meaning in COUNTERS.items():
             yield CounterMetricFamily(f"covey_{name}", meaning, value=getattr(counters, name))
-        for name, value in self._dns_counters.items():
+        for name, value in self._status.dns_counters.items():
             yield CounterMetricFamily(f"covey_{name}", DNS_COUNTERS[name], value=value)
         labels = ("offence", "source", "reason")
         refusals = CounterMetricFamily(
@@ -86,6 +95,17 @@ class _NodeCollector(Collector):
         for labelled, count in counters.refusals.items():
             refusals.add_metric(labelled, count)
         yield refusals
+
+
+def _lost_peers(losses: Iterable[Loss]) -> Metric:
+    meaning = "Peers that have crashed or vanished in the last ten minutes, and have not been restarted."
+    lost = GaugeMetricFamily("covey_peers_lost", meaning, labels=("name", "machine", "reason"))
+    series = Counter(
+        (loss.peer.name, stated_machine(loss.peer) or address_of(loss.peer), loss.reason) for loss in losses
+    )
+    for labels, count in series.items():
+        lost.add_metric(labels, count)
+    return lost
 
 
 def _ports(instances: Iterable[Instance]) -> Iterator[Metric]:
@@ -108,8 +128,8 @@ def _ports(instances: Iterable[Instance]) -> Iterator[Metric]:
     yield maintenance
 
 
-def registry_of(node: Node, dns_counters: Mapping[str, int]) -> CollectorRegistry:
+def registry_of(node: Node, status: Status) -> CollectorRegistry:
     """Return the registry with the metrics of a node."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_NodeCollector(node, dns_counters))
+    registry.register(_NodeCollector(node, status))
     return registry

@@ -87,7 +87,7 @@ class StatusPage:
         """Where this machine can open the page, once it is served."""
         self._interfaces = interfaces
         self._stack = AsyncExitStack()
-        self._registry = registry_of(node, status.dns_counters)
+        self._registry = registry_of(node, status)
         self._application = web.Application(
             middlewares=[PageConnections(place.host, origins, host_names).admit]
         )

@@ -29,9 +29,9 @@ sent every second."""
 
 
 def patterns_of(subscriptions: Iterable[Inbox[Any]]) -> list[str]:
-    """Return the patterns of the subscriptions that get live messages."""
-    patterns = (one.matcher.text for one in subscriptions if not (one.is_watch or one.is_snapshot))
-    return reported_patterns(patterns)
+    """Return the patterns of the subscriptions that get live messages, for display."""
+    patterns = (one.matcher for one in subscriptions if not (one.is_watch or one.is_snapshot))
+    return reported_patterns(f"{one.text} (exact)" if one.is_exact else one.text for one in patterns)
 
 
 def reported_patterns(patterns: Iterable[str]) -> list[str]:

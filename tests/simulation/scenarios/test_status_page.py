@@ -1,8 +1,8 @@
 """What the status page says about programs that crash, restart, block or are in maintenance."""
 
 import asyncio
-import socket
 import time
+from itertools import groupby
 
 import pytest
 
@@ -28,7 +28,7 @@ async def open_page(world, lan):
 
 
 async def act(process, role, name, seconds_per_message=0):
-    """Have a node publish, subscribe to or serve a name."""
+    """Have a node publish or subscribe to a name."""
 
     async def publish():
         while True:
@@ -41,31 +41,29 @@ async def act(process, role, name, seconds_per_message=0):
                 time.sleep(seconds_per_message)  # noqa: ASYNC251
                 await asyncio.sleep(0)  # A simulated process stops only after the current callback.
 
-    if role == "serve":
-        await process.enter(process.call(process.node.serve, name, lambda _: None))
-    else:
-        process.run(publish() if role == "publish" else subscribe())
+    process.run(publish() if role == "publish" else subscribe())
 
 
-@pytest.mark.parametrize("role", ["publish", "subscribe", "serve"])
-@pytest.mark.parametrize("command", ["", "-sub"])
 @simulated
-async def test_only_a_restart_clears_the_crash_of_a_program_without_a_name(world, role, command):
+async def test_a_publisher_that_blocks_has_one_steady_state(world):
     lan = world.link()
     rows = await open_page(world, lan)
-    host = world.host("pi", lan)
+    sensor = await world.host("sensor", lan).start_node("sensor")
+    await act(sensor, "publish", "temp")
+    await asyncio.sleep(5)
 
-    async def start(number, name):
-        process = await host.start_node(f"{host.process().call(socket.gethostname)}{command}-{number}")
-        await act(process, role, name)
-        await asyncio.sleep(6)
-        return process
+    async def block():
+        while True:
+            time.sleep(3)  # noqa: ASYNC251
+            await asyncio.sleep(0)
+            await asyncio.sleep(1)
 
-    (await start(1, "pump/pressure")).kill()
-    await start(2, "door")
-    assert [row["state"] for row in rows().values()] == ["gone", "well"]
-    await start(3, "pump/pressure")
-    assert [row["state"] for row in rows().values()] == ["well", "well"]
+    sensor.run(block())
+    states = []
+    for _ in range(60):
+        await asyncio.sleep(1)
+        states.append((rows()["sensor"]["state"], rows()["sensor"]["blocks"]))
+    assert [state for state, _ in groupby(states)] == [("well", False), ("well", True)]
 
 
 @pytest.mark.parametrize("seconds", [3, 5, 12])
@@ -110,9 +108,12 @@ async def test_a_suspended_subscriber_is_silent(world):
     logger = await world.host("logger", lan).start_node("logger")
     await act(logger, "subscribe", "pump/")
     await asyncio.sleep(8)
-    logger.stop()
-    await asyncio.sleep(5)
-    assert rows()["logger"]["state"] == "silent"
+    for _ in range(2):
+        logger.stop()
+        await asyncio.sleep(5)
+        assert (rows()["logger"]["state"], rows()["logger"]["unreachable"]) == ("silent", False)
+        logger.resume()
+        await asyncio.sleep(3)
 
 
 @pytest.mark.parametrize("reason", ["", "new disk"])

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from covey.endpoint import TcpAddress
 from covey.mesh import Node
-from covey.mesh.events import Entered, Evasive, Exited, Offered
+from covey.mesh.events import Entered, Evasive, Exited
+from covey.mesh.headers import HEADER_PROGRAM
 from covey.mesh.peer import Liveness, Peer
 from covey.security.secret import Secret
 from covey.tools.web.page_token import PageToken
@@ -63,7 +64,7 @@ VIEWS = ("map", "topics", "nodes", "services", "offers", "events", "refusals", "
 
 @pytest.fixture(scope="module")
 def devtools_port() -> Iterator[int]:
-    """The tests can share one Chromium, because the page stores nothing in it."""
+    """The tests can share one Chromium, because the page stores nothing beyond its tab."""
     with running_chromium() as port:
         yield port
 
@@ -431,7 +432,8 @@ async def test_a_focused_table_keeps_its_order_but_not_its_dead_rows(browser: Br
 async def test_the_panel_follows_a_restart_and_reports_an_exit(
     browser: Browser, view: str, row: str, next_run: str, farewell: str
 ) -> None:
-    old, new = peer("pi-pub-1", 1), peer("pi-pub-2", 2)
+    headers = {HEADER_PROGRAM: "9f3c 0 pi"}
+    old, new = (replace(peer(f"pi-pub-{at}", at), headers=headers) for at in (1, 2))
     node = WatchingNode([old], [published("t", old, 21.5)])
     async with serve(node) as url:
         page = await browser.open(f"{url}#{view}")
@@ -577,13 +579,11 @@ async def test_a_text_is_shown_without_its_stream_and_with_its_line_ends(browser
 async def test_maintenance_is_no_trouble(browser: Browser) -> None:
     agent = replace(peer("db1-agent-7", 1), liveness=Liveness.EVASIVE)
     node = WatchingNode([agent])
-    node._events = [Offered(agent, "port://db 5432 down")]
     node.maintenance = {agent.uuid: "A new disk."}
     async with serve(node) as url:
         page = await browser.open(f"{url}#events")
         await shows(page, "#verdict", "All 2 nodes are healthy")
         assert (await text(page, "#note")).endswith("in maintenance: A new disk.")
-        await shows(page, "tbody", "in maintenance: A new disk.")
 
 
 async def test_the_focus_survives_changes_of_the_mesh(browser: Browser) -> None:

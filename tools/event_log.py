@@ -1,0 +1,118 @@
+"""A node's events as an agent reports them, with changes of health and maintenance under those names.
+
+A port's state is part of its service's name, so a change of it arrives as `Withdrew` and `Offered`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from uuid import UUID
+
+from covey.mesh.catalog import wire
+from covey.mesh.events import AnyEvent, Entered, Event, Exited, Offered, Restated, Withdrew
+from covey.mesh.node import Node
+from covey.mesh.peer import Peer
+from covey.util.unexpected import run_until_one_ends
+from covey.util.values import Value
+
+from .reports import event_fields, event_line, identity_fields, note_line
+
+
+class LogEntry(Value):
+    """One event, for programs and for people."""
+
+    fields: dict[str, object]
+    line: str
+    """Empty if the next entry says it all."""
+    event: Event | None = None
+    """None for the beginning and the end of maintenance."""
+
+
+class EventLog:
+    """Describes the events of a running node.
+
+    Args:
+        report: called with each entry.
+    """
+
+    def __init__(self, node: Node, report: Callable[[LogEntry], Awaitable[None]]) -> None:
+        self._node = node
+        self._members = node._running.members
+        self._report = report
+        self._changing: set[tuple[UUID, str]] = set()
+        """The ports that were withdrawn only to be offered with another state."""
+        self._maintenance: dict[UUID, str] = {}
+        """The last reported reason of each peer that is in maintenance."""
+        self._restated: asyncio.Queue[Peer] = asyncio.Queue()
+
+    async def run(self) -> None:
+        """Report entries until the node stops."""
+        self._node._bus.add_interceptor(self._intercept)
+        try:
+            await run_until_one_ends(self._follow_events(), self._follow_details())
+        finally:
+            self._node._bus.remove_interceptor(self._intercept)
+
+    def _intercept(self, event: AnyEvent) -> bool:
+        """Note the event that `Node.events` leaves out; always return False, so that others receive it too."""
+        if isinstance(event, Restated):
+            self._restated.put_nowait(event.peer)
+        return False
+
+    async def _follow_events(self) -> None:
+        async for event in self._node.events():
+            await self._report(self._entry(event, time.time()))
+            if isinstance(event, Entered):
+                await self._report_maintenance(event.peer)
+            elif isinstance(event, Exited):
+                self._maintenance.pop(event.peer.uuid, None)
+
+    async def _follow_details(self) -> None:
+        while True:
+            await self._report_maintenance(await self._restated.get())
+
+    def _details(self, peer: Peer) -> wire.Details | None:
+        is_known = peer.uuid in self._members.known()
+        return wire.decode_details(self._members.details_of(peer.uuid)) if is_known else None
+
+    async def _report_maintenance(self, peer: Peer) -> None:
+        """Report that a peer's maintenance has begun or ended, if it has."""
+        details = self._details(peer)
+        if details is None:
+            return
+        reason = wire.printable_reason(details.maintenance)
+        if reason == self._maintenance.get(peer.uuid, ""):
+            return
+        self._maintenance[peer.uuid] = reason
+        now = time.time()
+        text = f"begins: {reason}" if reason else "ends"
+        fields = {"event": "maintenance", **identity_fields(peer), "reason": reason, "time": round(now, 6)}
+        await self._report(LogEntry(fields, note_line("maintenance", f"{peer.name} {text}", now)))
+
+    def _entry(self, event: Event, now: float) -> LogEntry:
+        fields = event_fields(event, now)
+        usual = LogEntry(fields, event_line(event, now), event)
+        if not isinstance(event, Offered | Withdrew) or (port := wire.decode(event.service)) is None:
+            return usual
+        peer = event.peer
+        key = wire.port_key(event.service)
+        details = self._details(peer)
+        extra = details.ports.get(key, wire.PortDetails()) if details else wire.PortDetails()
+        change = "maintenance" if extra.maintenance else "health"
+        if isinstance(event, Withdrew):
+            opposite = f"{wire.PREFIX}{key} {'down' if port.is_up else 'up'}"
+            if not any(service.startswith(opposite) for service in peer.services):
+                return usual
+            self._changing.add((peer.uuid, key))
+            return LogEntry(fields | {"change": change}, "", event)
+
+        has_changed = (peer.uuid, key) in self._changing
+        self._changing.discard((peer.uuid, key))
+        if not has_changed and not extra.maintenance:
+            return usual
+        reason = "" if port.is_up else wire.printable_reason(extra.why)
+        subject = f"{wire.PREFIX}{key}" if extra.maintenance else event.service
+        text = f"{peer.name} {subject} ({reason})" if reason else f"{peer.name} {subject}"
+        return LogEntry(fields | {"change": change, "reason": reason}, note_line(change, text, now), event)
