@@ -32,8 +32,8 @@ _CAUSES = ("address", "arp", "firewall", "route")
 _MODES = {"broadcast": "broadcast", "multicast4": "multicast", "multicast6": "IPv6 multicast"}
 
 
-def diagnose_path(facts: PathFacts) -> list[Finding]:
-    """Return the findings about the path to the host that the user named."""
+def diagnose_path(facts: PathFacts, others: Sequence[PathFacts] = ()) -> list[Finding]:
+    """Return the findings about the path to the host that the user named; `others` lead to neighbours."""
     if not facts.addresses:
         return [_unresolved(facts)]
     findings = [*_reachability(facts), *_tcp(facts)]
@@ -46,9 +46,15 @@ def diagnose_path(facts: PathFacts) -> list[Finding]:
         return findings
     findings += _udp(facts)
     if facts.handshake:
-        findings += [*_secret(facts), *_node_ports(facts), *_mtu(facts), _clock(facts), *_beacons(facts)]
+        findings += [
+            *_secret(facts),
+            *_node_ports(facts),
+            *_mtu(facts, others),
+            _clock(facts),
+            *_beacons(facts),
+        ]
     elif not facts.udp.arrived:  # No doctor answers there, so pings or a node have been tested.
-        findings += _mtu(replace(facts, udp=ProbeResults()))
+        findings += _mtu(replace(facts, udp=ProbeResults()), others)
     if facts.multicast is not None:
         findings += diagnose_multicast(facts.multicast, facts.peer)
     return findings
@@ -60,7 +66,7 @@ def diagnose_neighbour_paths(paths: Sequence[PathFacts], findings: Sequence[Find
         return []
     peers: dict[tuple[str, Verdict, str, str], list[str]] = {}
     for facts in paths:
-        for finding in _neighbour_path(facts):
+        for finding in _neighbour_path(facts, [other for other in paths if other is not facts]):
             text = finding.text.replace(facts.peer, "{}")
             remedy = finding.remedy.replace(facts.peer, "{}")
             peers.setdefault((finding.check, finding.verdict, text, remedy), []).append(facts.peer)
@@ -73,7 +79,7 @@ def diagnose_neighbour_paths(paths: Sequence[PathFacts], findings: Sequence[Find
     return found
 
 
-def _neighbour_path(facts: PathFacts) -> Iterator[Finding]:
+def _neighbour_path(facts: PathFacts, others: Sequence[PathFacts]) -> Iterator[Finding]:
     """Yield the faults on the path to one neighbour, causes before their effects."""
     is_cached = facts.cached_mac and facts.cached_mac in facts.macs
     if is_cached and len(facts.macs) == 1 and not facts.udp.arrived:
@@ -85,7 +91,7 @@ def _neighbour_path(facts: PathFacts) -> Iterator[Finding]:
         if loss.verdict > Verdict.NOTE:
             found.append(loss)
     if not found or found[0].verdict < Verdict.FAULT:
-        found += [*_node(facts), *_mtu(facts)]
+        found += [*_node(facts), *_mtu(facts, others)]
     yield from (finding for finding in found if finding.verdict > Verdict.NOTE)
 
 
@@ -96,7 +102,7 @@ def _unresolved(facts: PathFacts) -> Finding:
             "check the servers in /etc/resolv.conf; until then use the address, or add the name to /etc/hosts"
         )
     else:
-        text = f"{facts.peer} is neither an address nor a name that resolves"
+        text = f"{facts.peer} is neither an address, nor a name that resolves, nor a running member"
         remedy = "check the name, /etc/hosts and the resolver; try its address"
     return fault("names", text, remedy)
 
@@ -329,8 +335,8 @@ def _loss(facts: PathFacts) -> Finding:
     return Finding("loss", verdict, text, remedy)
 
 
-def _mtu(facts: PathFacts) -> Iterator[Finding]:
-    """Yield the finding about full-size packets, if any were sent."""
+def _mtu(facts: PathFacts, others: Sequence[PathFacts] = ()) -> Iterator[Finding]:
+    """Yield the finding about full-size packets, if any were sent. The paths to `others` show which end is wrong."""
     series = facts.large
     size = facts.large_size
     peer = facts.peer
@@ -344,27 +350,38 @@ def _mtu(facts: PathFacts) -> Iterator[Finding]:
     elif 0 < facts.path_mtu < size:
         yield ok("mtu", f"path MTU discovery works: the MTU to {peer} is {facts.path_mtu} bytes")
     elif 0 < facts.own_mtu < size:
-        text = f"packets of {size} bytes from {peer} are lost: the MTUs differ, {name} has {facts.own_mtu}"
+        text = f"packets of {size} bytes from {peer} are lost: the MTUs differ, this host's {name} has {facts.own_mtu}"
         yield fault("mtu", text, f"ip link set {name} mtu {size}")
     else:
         if facts.large_at_peer is None:
-            direction = ""
+            direction = f" between this host and {peer}"
         elif facts.large_at_peer == 0:
             direction = f" on the way to {peer}"
         else:
             direction = f" on the way from {peer}"
         why = "the MTUs differ"
-        first = ""
         working = facts.max_working_size
         if not facts.on_link:
             why = "a link on the path has a smaller MTU, and its ICMP errors are dropped"
-            first = "allow ICMP destination unreachable, or "
         text = f"packets of {size} bytes are lost{direction}, but small ones pass: {why}"
         if working:
             text += f"; up to {working} bytes pass"
         usual = _ETHERNET_MTU if size > _ETHERNET_MTU else _MIN_IPV6_MTU
         command = f"ip link set {name or 'DEV'} mtu {working or usual}"
-        yield fault("mtu", text, f"{first}set the same MTU on both ends and in between: {command}")
+        passes = [
+            bool(one.large.arrived) for one in others if one.large.sent and one.on_link == facts.on_link
+        ]
+        if any(passes):
+            remedy = f"they reach other hosts, so set the MTU of {peer} and of its switch port to {size}"
+        elif passes:
+            remedy = (
+                f"they reach no other host either, so raise the MTU of this host's switch port, or: {command}"
+            )
+        elif facts.on_link:
+            remedy = f"set the MTU of {peer} and of both switch ports to {size}, or lower it here: {command}"
+        else:
+            remedy = f"allow ICMP destination unreachable, or set the same MTU on both ends and in between: {command}"
+        yield fault("mtu", text, remedy)
 
 
 # -- beacons between the two ends

@@ -31,7 +31,6 @@ from .echo import path_mtu, send_echo_requests
 from .facts import PathFacts, ProbeResults
 from .link_layer import cached_mac, ping, resolve_macs
 from .multicast import examine_multicast
-from .probe_host import look_up
 from .protocol import MAX_MESSAGE, PORT, decode, encode, proof
 from .routes import egress_interface, is_dropped_locally, route_to
 
@@ -69,6 +68,7 @@ _SEARCH_STEP = 32
 
 async def examine_path(
     peer: str,
+    addresses: tuple[str, ...] | None,
     listener: BeaconListener,
     interfaces: Sequence[Interface],
     key: bytes | None,
@@ -81,11 +81,11 @@ async def examine_path(
     """Test the path to a host.
 
     Args:
+        addresses: those of the host; None if the resolver did not answer.
         key: the mesh's key for the purpose `doctor`; None without a secret.
         nodes: nodes found on the LAN; if one is on that host, a connection to it is tested, too.
         pins: the interfaces on which to accept the connection back; empty for all.
     """
-    addresses = await look_up(peer)
     if not addresses:
         return PathFacts(peer, addresses)
     target = min(

@@ -572,3 +572,15 @@ async def test_a_detour_that_works_is_no_fault(lan: LanFactory, rule: str) -> No
     found = await doctor(first, wait=1.5)
     found.says("route", "note", "leave by eth1, but arrive")
     assert found.faults() == set()
+
+
+async def test_a_member_is_found_by_its_name_and_named_for_its_mtu(lan: LanFactory) -> None:
+    first, second, third = lan(3).hosts
+    second.shell("hostname gpu2; ip link set eth0 mtu 1400")
+    for host in (second, third):
+        await host.start([*COVEY, "sub", "t"])
+    for arguments in (["gpu2"], []):
+        found = await doctor(first, *arguments, wait=2.5)
+        finding = found.says("mtu", "fault", f"{second.address} is gpu2", "they reach other hosts")
+        assert "set the MTU of" in finding["remedy"]
+    (await doctor(second, wait=2.5)).says("mtu", "fault", "this host's eth0 has 1400")
