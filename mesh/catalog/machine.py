@@ -190,6 +190,8 @@ class OwnMachine:
         if reason != self.maintenance:
             self.maintenance = reason
             self._handle_change()
+            # Announce it before any tags of a new agent, or waiting jobs would go to the workers of its machine.
+            self._services.announce_details()
 
     def describe_port(self, offer: object, key: str, details: wire.PortDetails) -> None:
         """Set the details of an offer. They are announced together with the change of its service that follows."""

@@ -2,6 +2,8 @@
 
 A node's tags are its groups. The tags of an agent also apply to the other providers on its machine, such as
 `covey serve`. With certificates, those must use the agent's key, because the tags were granted to that member.
+
+The agent's maintenance applies to them as well: while it lasts, they get no calls that ask for one of its tags.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from ..headers import HEADER_HOST
 from ..members.interface import BusyMember, Members
 from ..peer import Peer
 from ..trust_mode import Trust
+from .agents import Agents, host_of
 
 Tags: TypeAlias = frozenset[str]
 NO_TAGS: Final[Tags] = frozenset()
@@ -68,23 +71,41 @@ def _can_inherit(provider: Peer) -> bool:
     return HEADER_HOST not in provider.headers and not provider.relay
 
 
-def host_of(peer: Peer) -> str:
-    """Return a peer's endpoint without its port."""
-    return peer.endpoint.rpartition(":")[0]
-
-
 class TagFilter:
     """Decides which of the current members have some tags, by the rules in this module's docstring.
 
     Args:
         authority: the trust mode, if members have certificates with permissions.
+
+    Attributes:
+        agents: which agents are in maintenance, or restarting.
     """
 
-    def __init__(self, members: Members, authority: Trust | None) -> None:
+    def __init__(self, members: Members, authority: Trust | None, agents: Agents) -> None:
+        self.agents = agents
         self._members = members
         self._authority = authority
 
     def admits(self, provider: Peer, tags: Tags) -> bool:
+        """Whether a provider may get a call that asks for some tags."""
+        return self._has_tags(provider, tags) and not self._maintenance_of(provider, tags)
+
+    def maintenance_among(self, providers: Iterable[Peer], tags: Tags) -> str:
+        """Return why one of the providers that have some tags is in maintenance; empty if none is."""
+        reasons = (self._maintenance_of(one, tags) for one in providers if self._has_tags(one, tags))
+        return next(filter(None, reasons), "")
+
+    def _maintenance_of(self, provider: Peer, tags: Tags) -> str:
+        """Return the reason for maintenance if the provider's agent is in it, and has one of the tags."""
+        for agent, reason in self.agents.in_maintenance():
+            if not tags.isdisjoint(agent.groups) and inherits_tags(provider, agent, self._authority):
+                return reason
+        is_own_tag = not tags.isdisjoint(self._members.groups)
+        if self.agents.own_maintenance and is_own_tag and self._is_agent_of(provider):
+            return self.agents.own_maintenance
+        return ""
+
+    def _has_tags(self, provider: Peer, tags: Tags) -> bool:
         """Whether a provider has each of the tags, by itself or through the agent of its machine."""
         authority = self._authority
         if has_own_tags(provider, tags, authority):
@@ -92,7 +113,10 @@ class TagFilter:
         lacking = lacking_tags(provider, tags, authority)
         if self._has_from_this_node(provider, lacking):
             return True
-        return any(inherits_tags(provider, agent, authority) for agent in self.owners(lacking))
+        restarting = [agent for agent in self.agents.absent() if has_own_tags(agent, lacking, authority)]
+        return any(
+            inherits_tags(provider, agent, authority) for agent in [*self.owners(lacking), *restarting]
+        )
 
     def needs(self, member: BusyMember, service: str, tags: Tags) -> bool:
         """Whether a busy member may be a call's provider, or that provider's agent on whichever machine."""
@@ -117,9 +141,10 @@ class TagFilter:
 
     def _has_from_this_node(self, provider: Peer, tags: Tags) -> bool:
         """Whether a provider has the tags through this node, which may be its agent but is not in the list of peers."""
+        return tags.issubset(self._members.groups) and self._is_agent_of(provider)
+
+    def _is_agent_of(self, provider: Peer) -> bool:
         config = self._members.config
-        if not tags.issubset(self._members.groups):
-            return False
         if provider.uuid == config.uuid:
             return True  # The provider is this node itself, which offers the service for an MQTT client.
         if HEADER_HOST not in config.headers or not _can_inherit(provider):

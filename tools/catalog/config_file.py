@@ -6,7 +6,8 @@ import os
 import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final
+from pathlib import PurePath
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -23,6 +24,8 @@ from covey.util.values import Value
 Path = tuple[str | int, ...]
 """The keys and indexes that lead to a value."""
 MAX_FILE_SIZE = 1 << 20
+_DEFAULT_LIMIT = 16
+"""The calls of a service that run at once, as for `covey serve`."""
 _SECTIONS: Final = {
     "tags": tuple[str, ...],
     "maintenance": str,
@@ -30,6 +33,7 @@ _SECTIONS: Final = {
     "serve": dict[str, Any],
     "receive": dict[str, Any],
 }
+_TOP_KEYS = ("tags", "maintenance")
 _OFFER_KEYS: Final = {
     "port": int,
     "tags": tuple[str, ...],
@@ -42,7 +46,10 @@ _OFFER_KEYS: Final = {
     "check_successes": int,
     "advertise": str,
 }
+_SERVICE_KEYS: Final = {"command": tuple[str, ...], "limit": Annotated[int, msgspec.Meta(ge=1)]}
 _EXAMPLES: Final = {
+    "command": 'command = ["uptime", "-p"]',
+    "limit": "limit = 1",
     "port": "port = 5432",
     "tags": 'tags = ["role=primary"]',
     "check_tags": 'check_tags = ["role"]',
@@ -64,13 +71,19 @@ class ConfigError(UsageError):
         super().__init__(f"{file}: {reason}")
 
 
+class ServiceSettings(Value):
+    """A service that a program answers."""
+
+    command: tuple[str, ...]
+    limit: int = _DEFAULT_LIMIT
+
+
 class AgentConfig(Value):
     """An agent's configuration: its tags, ports and services."""
 
     tags: tuple[str, ...] = ()
     offers: tuple[OfferSettings, ...] = ()
-    programs: Mapping[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
-    """The program that answers each service."""
+    services: Mapping[str, ServiceSettings] = msgspec.field(default_factory=dict)
     maintenance: str = ""
     """Why the ports and services are withdrawn; empty if they are not."""
     inboxes: Mapping[str, str] = msgspec.field(default_factory=dict)
@@ -118,31 +131,76 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
         for name, tables in sections.get("offer", {}).items()
         for offer in _offers(name, tables, permissions)
     )
-    programs = {}
-    for name, program in sections.get("serve", {}).items():
-        with _at("serve", name, example=f'{name} = ["uptime", "-p"]'):
-            if name == "maintenance" and isinstance(program, str):
-                raise OptionError("name", _MISPLACED)
-            if name.startswith(PREFIX):
-                raise OptionError("name", "this name is reserved for ports; write [offer.NAME] instead")
-            require_permission(permissions, checked_service(name))
-            programs[name] = found_program(msgspec.convert(program, tuple[str, ...]))
+    services = _services(sections.get("serve", {}), permissions)
     inboxes = {
         name: _inbox(name, folder, permissions) for name, folder in sections.get("receive", {}).items()
     }
-    return AgentConfig(tags, offers, programs, _maintenance(sections.get("maintenance", "")), inboxes)
+    return AgentConfig(tags, offers, services, _maintenance(sections.get("maintenance", "")), inboxes)
+
+
+def _services(section: Mapping[str, Any], permissions: Permissions) -> dict[str, ServiceSettings]:
+    """Return the services of `[serve]`. A `limit` among them applies to each that has none of its own."""
+    entries = dict(section)
+    shared = {}
+    if not isinstance(entries.get("limit", []), list | dict):
+        shared = _typed(("serve",), {"limit": entries.pop("limit")}, _SERVICE_KEYS)
+    return {name: _service(name, entry, shared, permissions) for name, entry in entries.items()}
+
+
+def _service(
+    name: str, entry: object, shared: Mapping[str, Any], permissions: Permissions
+) -> ServiceSettings:
+    with _at("serve", name, example=f'{name} = ["uptime", "-p"]'):
+        if not isinstance(entry, list | dict) and (advice := _misplacement(name)):
+            raise OptionError("name", advice)
+        if name.startswith(PREFIX):
+            raise OptionError("name", "this name is reserved for ports; write [offer.NAME] instead")
+        require_permission(permissions, checked_service(name))
+        if isinstance(entry, dict):
+            values = _typed(("serve", name), entry, _SERVICE_KEYS)
+        else:
+            values = {"command": msgspec.convert(entry, tuple[str, ...])}
+        if "command" not in values:
+            raise OptionError("name", f"needs a program, such as {_EXAMPLES['command']}")
+        values["command"] = found_program(values["command"])
+    return ServiceSettings(**{**shared, **values})
 
 
 def _inbox(name: str, folder: object, permissions: Permissions) -> str:
     with _at("receive", name, example=f'{name} = "/srv/{name}"'):
-        path = msgspec.convert(folder, str)
-        if not os.path.isabs(path) or "\0" in path:
+        is_path = isinstance(folder, str) and os.path.isabs(folder) and "\0" not in folder
+        # The text of these two keys may begin with a slash, and must not silently become an inbox.
+        may_be_misplaced = not is_path or name in ("maintenance", "check")
+        if may_be_misplaced and (advice := _misplacement(name)):
+            raise OptionError("name", advice)
+        if isinstance(folder, list | dict):
             raise OptionError(
-                "name", _MISPLACED if name == "maintenance" else "needs the absolute path of a folder"
+                "name", "an inbox takes the path of one folder; a service belongs below [serve]"
             )
+        path = msgspec.convert(folder, str)
+        if not is_path:
+            raise OptionError("name", "needs the absolute path of a folder")
         require_permission(permissions, inbox_service(checked_inbox(name)))
         require_permission(permissions, relay_service(name))
     return path
+
+
+def _misplacement(key: str) -> str:
+    """Return where a key belongs that has slipped below the wrong table; empty if it has no other meaning."""
+    if key in _TOP_KEYS:
+        return _MISPLACED
+    if key in _OFFER_KEYS:
+        return "this line belongs below an [offer.NAME]"
+    return "this line belongs below [serve.NAME]" if key in _SERVICE_KEYS else ""
+
+
+def check_inboxes(file: str, config: AgentConfig) -> None:
+    """Raise ConfigError if a file is in the place of an inbox's folder. This blocks for as long as a disk hangs."""
+    for name, folder in config.inboxes.items():
+        path = PurePath(folder)
+        existing = next((place for place in (path, *path.parents) if os.path.exists(place)), None)
+        if existing is not None and not os.path.isdir(existing):
+            raise ConfigError(file, f"receive.{name}: {existing} is a file, but an inbox needs a folder")
 
 
 def _maintenance(text: str) -> str:
@@ -195,7 +253,7 @@ def _typed(path: Path, table: Mapping[str, Any], types: Mapping[str, Any]) -> di
     values = {}
     for key, value in table.items():
         if key not in types:
-            advice = _MISPLACED if key == "maintenance" else f"the keys here are {', '.join(types)}"
+            advice = _MISPLACED if key in _TOP_KEYS else f"the keys here are {', '.join(types)}"
             raise _Invalid((*path, key), f"unknown key; {advice}")
         with _at(*path, key, example=_EXAMPLES.get(key, "")):
             values[key] = msgspec.convert(value, types[key])

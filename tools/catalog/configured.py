@@ -22,7 +22,7 @@ from covey.util.logs import get_logger
 from covey.util.native import to_thread
 from covey.util.unexpected import keep_running, stop_task
 
-from .config_file import MAX_FILE_SIZE, AgentConfig, parse_config
+from .config_file import MAX_FILE_SIZE, AgentConfig, ServiceSettings, check_inboxes, parse_config
 from .inboxes import Inboxes
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Configured:
         self._applied = AgentConfig()
         self._offers: dict[tuple[str, str, int], Offer] = {}
         self._servings: dict[str, Serving] = {}
-        self._programs: dict[str, tuple[str, ...]] = {}
+        self._services: dict[str, ServiceSettings] = {}
         self._inboxes = Inboxes(node)
         self._task: asyncio.Task[None] | None = None
         self._is_reload_requested = False
@@ -169,11 +169,14 @@ class Configured:
         if self._applied.maintenance:
             return
         permissions = self._permissions
-        for name in self._programs:
+        for name, settings in self._services.items():
             if not permissions.allow(Action.OFFER, name):
                 continue
             if name not in self._servings:
-                self._servings[name] = self._node.serve(name, self._handle, drain=self._drain)
+                self._servings[name] = self._node.serve(
+                    name, self._handle, limit=settings.limit, drain=self._drain
+                )
+            self._servings[name]._set_limit(settings.limit)
             if not self._servings[name].is_offered:
                 self._servings[name].start()
 
@@ -193,10 +196,10 @@ class Configured:
         for tag in set(self._applied.tags) - set(config.tags):
             await node.leave(tag)
         self._applied = config
-        self._programs |= config.programs  # A service that is removed needs its program until it is drained.
-        removed = [self._servings.pop(name) for name in self._servings.keys() - config.programs.keys()]
+        self._services |= config.services  # A service that is removed needs its program until it is drained.
+        removed = [self._servings.pop(name) for name in self._servings.keys() - config.services.keys()]
         await asyncio.gather(*(serving.__aexit__() for serving in removed))
-        self._programs = dict(config.programs)
+        self._services = dict(config.services)
         await self._apply_offers({settings.key: settings for settings in config.offers})
         self._start_services()
         await self._inboxes.apply({} if config.maintenance else config.inboxes)
@@ -228,25 +231,25 @@ class Configured:
         await asyncio.gather(*(self._offers.pop(key).__aexit__() for key in keys))
 
     async def _handle(self, call: Call) -> bytes:
-        return await self._answer(self._programs[call.service], call)
+        return await self._answer(self._services[call.service].command, call)
 
 
 def check_config(fixed: AgentConfig, file: str) -> None:
-    """Validate a file as an agent would at its start, except against a certificate.
+    """Validate a file as an agent would at its start, except against a certificate. Look at its inboxes, too.
 
     Raises:
         ConfigError: the file is invalid.
         OptionError: with the command line, it exceeds the limits of a node.
         ResourceError: it cannot be read.
     """
-    _combined(fixed, parse_config(file, _read(file)))
+    check_inboxes(file, _combined(fixed, parse_config(file, _read(file))))
 
 
 def _combined(fixed: AgentConfig, config: AgentConfig, other_services: int = 0) -> AgentConfig:
     """Merge the command line and the file. Raises OptionError if they exceed the limits of a node."""
     tags = {*fixed.tags, *config.tags}
     offers = {settings.key: settings for settings in (*config.offers, *fixed.offers)}
-    if other_services + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:
+    if other_services + len(offers) + len(config.services) > MAX_SERVICES or len(tags) > MAX_GROUPS:
         limits = f"{MAX_SERVICES} ports and services, and {MAX_GROUPS} tags"
         raise OptionError("config", f"an agent can have at most {limits}")
     return replace(config, tags=tuple(sorted(tags)), offers=tuple(offers.values()))

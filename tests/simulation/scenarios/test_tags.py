@@ -248,3 +248,104 @@ async def test_a_call_that_has_lost_its_provider_does_not_wait_for_a_busy_one_wi
     with pytest.raises(covey.NoService):
         await waiting
     assert world.now - began < 10
+
+
+def set_maintenance(agent, reason):
+    agent.call(lambda: agent.node._running.start_machine().set_maintenance(reason))
+
+
+async def start_agent(farm, host, *tags, maintenance=""):
+    agent = await farm.node(f"{host.name} agent", host=host, headers=AGENT)
+    set_maintenance(agent, maintenance)
+    for tag in tags:
+        await agent.run(agent.node.join(tag))
+    return agent
+
+
+async def answering(caller, tags):
+    async def run():
+        return {one.value async for one in caller.node.call_all("work", 0, tags=tags) if one.error is None}
+
+    return await caller.run(run())
+
+
+@pytest.mark.parametrize("own_tags", [(), ("gpu",)])
+@pytest.mark.parametrize("way", [*WAYS, "call_all"])
+@simulated
+async def test_maintenance_covers_the_providers_beside_the_agent(world, way, own_tags):
+    farm = Farm(world)
+    host = world.host("machine", farm.lan)
+    await farm.bench("beside", "small", *own_tags, host=host)
+    await farm.bench("elsewhere", "gpu")
+    agent = await start_agent(farm, host, "gpu")
+    early = await farm.node("early")
+    assert await answering(early, "gpu") == {"beside", "elsewhere"}
+    set_maintenance(agent, "driver update")
+    await asyncio.sleep(1)
+    for caller in (early, agent, await farm.node("late")):
+        if way != "call_all":
+            assert set(await asyncio.gather(*(ask(caller, way, "gpu", 1) for _ in range(4)))) == {"elsewhere"}
+        elif caller is not agent:
+            assert await answering(caller, "gpu") == {"elsewhere"}
+    assert await ask(early, "call", "small") == "beside"
+    with pytest.raises(covey.NoService, match="in maintenance: 'driver update'"):
+        await ask(early, "call", ["gpu", "small"])
+    waiting = early.run(early.node.wait_for_service("work", tags=["gpu", "small"], timeout=5))
+    await asyncio.sleep(1)
+    set_maintenance(agent, "")
+    await waiting
+
+
+@pytest.mark.parametrize("end", ["exit", "kill"])
+@simulated
+async def test_a_provider_keeps_its_tags_while_its_agent_restarts(world, end):
+    farm = Farm(world)
+    host = world.host("machine", farm.lan)
+    await farm.bench("beside", host=host)
+    agent = await start_agent(farm, host, "gpu")
+    caller = await farm.node("caller")
+    assert await ask(caller, "call", "gpu") == "beside"
+    if end == "exit":
+        await agent.exit()
+    else:
+        agent.kill()
+    await asyncio.sleep(20)
+    assert await ask(caller, "call", "gpu") == "beside"
+    assert await answering(caller, "gpu") == {"beside"}
+
+    agent = await start_agent(farm, host, "cpu")
+    await asyncio.sleep(0.5)
+    with pytest.raises(covey.NoService):
+        await ask(caller, "call", "gpu")
+    await agent.exit()
+    await asyncio.sleep(65)
+    with pytest.raises(covey.NoService):
+        await ask(caller, "call", "cpu")
+
+
+@simulated
+async def test_a_rolling_update_loses_no_job_and_sends_none_to_a_machine_in_maintenance(world):
+    farm = Farm(world)
+    hosts = [world.host(f"gpu{number}", farm.lan) for number in range(4)]
+    for host in hosts:
+        await farm.bench(host.name, host=host)
+    agents = [await start_agent(farm, host, "gpu") for host in hosts]
+    caller = await farm.node("caller")
+
+    async def run():
+        return [result async for result in caller.node.map("work", [1] * 250, tags="gpu")]
+
+    mapping = asyncio.ensure_future(caller.run(run()))
+    for host, agent in zip(hosts, agents, strict=True):
+        await asyncio.sleep(3)
+        assert farm.running[host.name]
+        set_maintenance(agent, "driver update")
+        await asyncio.sleep(1.5)
+        farm.most_at_once.clear()
+        await agent.exit()
+        await asyncio.sleep(2)
+        restarted = await start_agent(farm, host, "gpu", maintenance="driver update")
+        await asyncio.sleep(6)
+        assert set(farm.most_at_once) == {other.name for other in hosts if other is not host}
+        set_maintenance(restarted, "")
+    assert [result.error for result in await mapping] == [None] * 250

@@ -6,7 +6,8 @@ import pytest
 
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
-from covey.tools.catalog.config_file import ConfigError, parse_config
+from covey.tools.catalog.config_file import AgentConfig, ConfigError, parse_config
+from covey.tools.catalog.configured import check_config
 
 VALID = f"""\
 tags = [
@@ -26,7 +27,7 @@ python = ['{sys.executable}', "-V"]
 def test_files_from_windows_are_read(encoding):
     config = parse_config("a.toml", VALID.replace("\n", "\r\n").encode(encoding))
     assert config == parse_config("a.toml", VALID.encode())
-    assert (config.tags, config.offers[0].port, list(config.programs)) == (("room=Küche",), 8080, ["python"])
+    assert (config.tags, config.offers[0].port, list(config.services)) == (("room=Küche",), 8080, ["python"])
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
@@ -98,3 +99,40 @@ def test_a_reason_for_maintenance_may_be_any_line_and_an_empty_one_ends_it(writt
 def test_a_name_may_have_several_ports():
     config = parse_config("a.toml", b"[[offer.app]]\nport = 5001\n[[offer.app]]\nport = 5002\n")
     assert [(offer.name, offer.port) for offer in config.offers] == [("app", 5001), ("app", 5002)]
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ('tags = ["gpu"]', "above the first"),
+        ('maintenance = "/dev/sda is replaced"', "above the first"),
+        ("maintenance = true", "above the first"),
+        ("port = 80", r"below an \[offer.NAME\]"),
+        ('check = "/health"', r"below an \[offer.NAME\]"),
+        ('advertise = "_http._tcp"', r"below an \[offer.NAME\]"),
+        ("limit = 1", r"below \[serve.NAME\]"),
+        ('uptime = ["uptime"]', r"below \[serve\]"),
+        ('models = "srv/models"', "absolute path"),
+    ],
+)
+def test_a_line_that_has_slipped_below_the_inboxes_is_told_its_place(line, advice):
+    with pytest.raises(ConfigError, match=advice):
+        parse_config("a.toml", f"[receive]\n{line}".encode())
+
+
+@pytest.mark.parametrize("below", ["", "/models"])
+def test_a_file_is_no_inbox(tmp_path, below):
+    file = tmp_path / "agent.toml"
+    file.write_text(f"[receive]\nmodels = '{tmp_path / 'new' / 'folder'}'")
+    check_config(AgentConfig(), str(file))
+    file.write_text(f"[receive]\nmodels = '{file}{below}'")
+    with pytest.raises(ConfigError, match=r"receive\.models: .*agent\.toml is a file"):
+        check_config(AgentConfig(), str(file))
+
+
+@pytest.mark.parametrize(("shared", "expected"), [("", [16, 1]), ("limit = 4", [4, 1])])
+def test_services_take_a_limit(shared, expected):
+    text = f"{VALID}{shared}\nrender = {{command = ['{sys.executable}'], limit = 1}}"
+    assert [service.limit for service in parse_config("a.toml", text.encode()).services.values()] == expected
+    with pytest.raises(ConfigError, match=r"serve\.render\.limit: .*limit = 1"):
+        parse_config("a.toml", text.replace("limit = 1", "limit = 0").encode())

@@ -11,7 +11,7 @@ from covey.mesh import Node
 from covey.mesh.catalog.offer import offer_settings
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
-from covey.tools.catalog.config_file import AgentConfig
+from covey.tools.catalog.config_file import AgentConfig, ServiceSettings
 from covey.tools.catalog.configured import Configured
 from covey.tools.catalog.formats import prometheus_targets
 from tests.mesh.key_helpers import CertificateAuthority
@@ -145,7 +145,7 @@ async def test_maintenance_withdraws_ports_and_drains_services_until_its_line_is
 async def test_an_agent_that_stops_in_maintenance_drains_as_usual(world, ends_in_time):
     lan = world.link()
     agent, client = [await world.host(name, lan).start_node() for name in ("agent", "client")]
-    programs = {"hi": ("hi",)}
+    services = {"hi": ServiceSettings(("hi",))}
 
     async def answer(_program, _call):
         await asyncio.sleep(23 if ends_in_time else 27)
@@ -153,9 +153,9 @@ async def test_an_agent_that_stops_in_maintenance_drains_as_usual(world, ends_in
 
     async def maintain_and_stop():
         configured = Configured(agent.node, AgentConfig(), None, answer, drain=5)
-        await configured._apply(AgentConfig(programs=programs))
+        await configured._apply(AgentConfig(services=services))
         await asyncio.sleep(5)
-        await configured._apply(AgentConfig(programs=programs, maintenance="new disk"))
+        await configured._apply(AgentConfig(services=services, maintenance="new disk"))
         await asyncio.sleep(15)
         await configured.drain()
 
@@ -164,3 +164,21 @@ async def test_an_agent_that_stops_in_maintenance_drains_as_usual(world, ends_in
     with nullcontext() if ends_in_time else pytest.raises(ProviderGone):
         assert await client.run(client.node.call("hi", b"", timeout=60)) == b"done"
     await stopping
+
+
+@simulated
+async def test_the_limit_of_a_service_applies_and_follows_a_reload(world):
+    lan = world.link()
+    agent, client = [await world.host(name, lan).start_node() for name in ("agent", "client")]
+
+    async def answer(_program, _call):
+        await asyncio.sleep(10)
+        return b""
+
+    configured = agent.call(Configured, agent.node, AgentConfig(), None, answer)
+    for limit in (1, 4):
+        await agent.run(configured._apply(AgentConfig(services={"hi": ServiceSettings(("hi",), limit)})))
+        await asyncio.sleep(2)
+        began = world.now
+        await asyncio.gather(*(client.run(client.node.call("hi", b"", timeout=60)) for _ in range(4)))
+        assert round(world.now - began, -1) == 40 / limit

@@ -1,0 +1,159 @@
+"""Follows which agents are in maintenance, and remembers the tags of one that may only be restarting."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from typing import get_args
+from uuid import UUID
+
+import msgspec
+
+from covey.util.timers import EarliestTimer
+from covey.util.values import Value
+
+from ..events import AnyEvent, Entered, Exited, Joined, Restated
+from ..headers import HEADER_HOST
+from ..members.interface import Members
+from ..peer import ExpulsionReason, Peer
+
+_RESTART_TIME = 60.0
+"""Seconds for which the tags and the maintenance of an agent outlast it."""
+_START_TIME = 3.0
+"""Seconds in which a new agent has read its file, and stated its own tags and maintenance."""
+_MAX_REASON = 200
+_EXPULSIONS = frozenset(get_args(ExpulsionReason))
+
+
+class _Details(Value):
+    """The part of an agent's details for the catalog that concerns calls."""
+
+    maintenance: str = ""
+
+
+class Agents:
+    """The agents among a node's peers. Times are those of the event loop.
+
+    Args:
+        on_change: called with the tags whose providers may have changed.
+
+    Attributes:
+        own_maintenance: why this node itself is in maintenance; empty if it is not.
+    """
+
+    def __init__(self, members: Members, on_change: Callable[[Collection[str]], None]) -> None:
+        self.own_maintenance = ""
+        self._members = members
+        self._on_change = on_change
+        self._clock = asyncio.get_running_loop().time
+        self._maintenance: dict[UUID, str] = {}
+        """The reason of each agent that is in maintenance, or was when it exited."""
+        self._absent: dict[UUID, tuple[Peer, float]] = {}
+        """The agents that have just exited, each with the time at which it is forgotten."""
+        self._timer = EarliestTimer(self._expire)
+
+    def start(self) -> None:
+        """Learn of the agents that have entered before."""
+        for peer in self._members.peers():
+            self._read_details(peer)
+
+    def close(self) -> None:
+        """Stop the timer."""
+        self._timer.cancel()
+
+    def absent(self) -> list[Peer]:
+        """Return the agents that may be restarting."""
+        return [agent for agent, _ in self._absent.values()]
+
+    def in_maintenance(self) -> list[tuple[Peer, str]]:
+        """Return the agents that are in maintenance, even while they restart, each with the reason."""
+        found = []
+        for uuid, reason in self._maintenance.items():
+            agent = self._absent[uuid][0] if uuid in self._absent else self._members.peer(uuid)
+            if agent is not None:
+                found.append((agent, reason))
+        return found
+
+    def set_own_details(self, details: str) -> None:
+        """Handle a change of this node's own details."""
+        reason = _maintenance_in(details)
+        if reason != self.own_maintenance:
+            self.own_maintenance = reason
+            self._on_change(self._members.groups)
+
+    def handle_event(self, event: AnyEvent) -> None:
+        """Handle an event of any peer."""
+        if (
+            not isinstance(event, Entered | Exited | Joined | Restated)
+            or HEADER_HOST not in event.peer.headers
+        ):
+            return
+        agent = event.peer
+        if isinstance(event, Exited):
+            self._exited(event)
+            return
+        if isinstance(event, Entered) and agent.uuid in self._absent:
+            self._forget(agent)
+        if not isinstance(event, Restated):
+            self._replace_predecessors(agent)
+        self._read_details(agent)
+
+    def _exited(self, event: Exited) -> None:
+        agent = event.peer
+        if not agent.groups or event.reason in _EXPULSIONS:
+            self._forget(agent)
+            return
+        self._remember(agent, self._clock() + _RESTART_TIME)
+        # A machine may have booted again before its former agent counts as dead.
+        for peer in self._members.peers():
+            if HEADER_HOST in peer.headers and peer.groups and host_of(peer) == host_of(agent):
+                self._replace_predecessors(peer)
+
+    def _read_details(self, agent: Peer) -> None:
+        if HEADER_HOST not in agent.headers or agent.uuid not in self._members.known():
+            return
+        reason = _maintenance_in(self._members.details_of(agent.uuid))
+        former = self._maintenance.pop(agent.uuid, "")
+        if reason:
+            self._maintenance[agent.uuid] = reason
+        if reason != former:
+            self._on_change(agent.groups)
+
+    def _replace_predecessors(self, agent: Peer) -> None:
+        """Let a new agent's tags take the place of those that its machine had before."""
+        for former, until in list(self._absent.values()):
+            if host_of(former) != host_of(agent):
+                continue
+            # A connection carries an agent's tags ahead of its maintenance, so a former one lasts a little longer.
+            if agent.groups and former.uuid not in self._maintenance:
+                self._forget(former)
+            else:
+                self._remember(former, min(until, self._clock() + _START_TIME))
+
+    def _remember(self, agent: Peer, until: float) -> None:
+        self._absent[agent.uuid] = agent, until
+        self._timer.set(until)
+
+    def _forget(self, agent: Peer) -> None:
+        self._absent.pop(agent.uuid, None)
+        self._maintenance.pop(agent.uuid, None)
+        self._on_change(agent.groups)
+
+    def _expire(self) -> None:
+        for agent, until in list(self._absent.values()):
+            if until <= self._clock():
+                self._forget(agent)
+            else:
+                self._timer.set(until)
+
+
+def host_of(peer: Peer) -> str:
+    """Return a peer's endpoint without its port."""
+    return peer.endpoint.rpartition(":")[0]
+
+
+def _maintenance_in(details: str) -> str:
+    try:
+        return msgspec.json.decode(details, type=_Details).maintenance[:_MAX_REASON]
+    except msgspec.DecodeError, RecursionError:
+        return ""
