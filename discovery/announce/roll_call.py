@@ -21,7 +21,7 @@ ROLL_CALL_PREFIX = b"CVB\x01"
 """First bytes of a roll call. They differ from those of an announcement, so that the kernel can tell the two apart."""
 _OWN_HEADERS = "X-COVEY-"
 _MAX_HEADER = 200
-"""Characters of a header's value up to which a description has it. Longer ones would crowd out the services."""
+"""Characters of a header's value up to which even a full description keeps it, at the cost of the services."""
 _PARTIAL = 1
 _CERTAIN = 2
 _HEAD_SIZE = 21
@@ -42,14 +42,15 @@ class Description(Value):
 
     def encode(self, room: int) -> bytes | None:
         """Return at most `room` bytes; None if not even the name and covey's own headers fit."""
-        headers = {
-            name: value
-            for name, value in self.advertisement.headers.items()
-            if name.startswith(_OWN_HEADERS) and len(value) <= _MAX_HEADER
+        own = {
+            name: value for name, value in self.advertisement.headers.items() if name.startswith(_OWN_HEADERS)
         }
-        whole = replace(self.advertisement, headers=headers)
+        short = {name: value for name, value in own.items() if len(value) <= _MAX_HEADER}
+        whole = replace(self.advertisement, headers=own)
         body_room = wire.CONTENT_AT + room - _HEAD_SIZE
         flags = _CERTAIN if self.is_certain else 0
+        if wire.encode_advertisement(whole, body_room) is None:
+            whole = replace(whole, headers=short)
         content = None if self.is_partial else wire.encode_advertisement(whole, body_room)
         if content is None:
             flags |= _PARTIAL

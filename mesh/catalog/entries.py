@@ -172,6 +172,7 @@ class NodeEntries:
                 addresses=addresses,
                 reason=reason,
                 machine_id=machine_id,
+                timed_out=extra.timed_out and state == "down" and bool(choice.addresses),
             )
             instances.append(instance)
         self._once_used = used

@@ -42,6 +42,8 @@ class Instance(Value):
     """Why the instance is in maintenance, down, hidden or lost."""
     machine_id: str = ""
     """An id that tells machines of the same name apart. It changes when the machine reboots."""
+    timed_out: bool = False
+    """Whether the port is down only because its checks take too long. It is then still used if none is up."""
 
     def __str__(self) -> str:
         if not self.port:
@@ -50,11 +52,11 @@ class Instance(Value):
 
 
 def healthy(instances: Iterable[Instance]) -> list[Instance]:
-    """Return the instances that clients should use: those that are up, or the silent ones if none is."""
+    """Return the instances that clients should use: those that are up or, if none is, those that may just be busy."""
     instances = list(instances)
     if up := [instance for instance in instances if instance.state == "up"]:
         return up
-    return [instance for instance in instances if instance.state == "silent"]
+    return [instance for instance in instances if instance.state == "silent" or instance.timed_out]
 
 
 def shared_names(machines: Iterable[Instance]) -> dict[str, list[str]]:

@@ -170,6 +170,7 @@ class OwnOffers:
         for offer in offers:
             await offer.stop_checks()
             await offer._advertiser.wait_stopped()
+        await self.checker.close()
 
 
 @asynchronous
@@ -442,6 +443,11 @@ class Offer:
     def _all_tags(self, reported: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(sorted({*self._settings.tags, *reported}))
 
+    @property
+    def _has_only_timed_out(self) -> bool:
+        """Whether the port is down, but may just be busy."""
+        return not self.is_healthy and any(health.has_only_timed_out for health in self._health.values())
+
     def _describe(self) -> tuple[str, wire.PortDetails]:
         """Return the name of the service, and its details."""
         settings = replace(self._settings, tags=self.tags)
@@ -449,7 +455,10 @@ class Offer:
         maintenance = wire.maintenance_text(self._offers.machine.maintenance)
         service = settings.service(is_up=self.is_healthy and not maintenance)
         why = maintenance or self._reported_problem
-        details = wire.PortDetails(why=why, failed=self._has_failed, maintenance=bool(maintenance))
+        timed_out = self._has_only_timed_out and not maintenance
+        details = wire.PortDetails(
+            why=why, failed=self._has_failed, maintenance=bool(maintenance), timed_out=timed_out
+        )
         if settings.address:
             return service, details
         passing = [host for host in hosts if host in self._passing] or hosts
@@ -467,7 +476,8 @@ class Offer:
         machine = self._offers.machine
         serving = self._serving
         is_offered = serving is not None and serving.is_offered
-        state = self._settings, self._reported_tags, self.is_healthy, self._reported_problem, self._passing
+        health = self.is_healthy, self._has_only_timed_out, self._reported_problem, self._passing
+        state = self._settings, self._reported_tags, *health
         machine_state = machine.version, machine.maintenance
         is_unchanged = (*state, *machine_state) == self._announced and not self._has_failed
         if is_offered and is_unchanged:
@@ -532,6 +542,8 @@ class _Health:
 
     def __init__(self) -> None:
         self.is_up = False
+        self.has_only_timed_out = False
+        """Whether the port has been up, and all failures since then were timeouts."""
         self._was_up = False
         self._was_checked = False
         self._streak = 0
@@ -547,6 +559,8 @@ class _Health:
         has_passed = failure is None
         threshold = self._threshold(failure, settings)
         self._was_checked = True
+        if failure is not None:
+            self.has_only_timed_out = failure.is_timeout and (self.is_up or self.has_only_timed_out)
         if has_passed == self.is_up:
             self._streak = 0
             return

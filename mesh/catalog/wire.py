@@ -54,6 +54,8 @@ class PortDetails(Value, omit_defaults=True):
     """Whether the node is about to leave because the port's program has failed."""
     maintenance: bool = False
     """Whether the port is announced as down because its node is in maintenance."""
+    timed_out: bool = False
+    """Whether the port has been up, and is down only because its checks take too long."""
 
 
 class Details(Value, omit_defaults=True):

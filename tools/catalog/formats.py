@@ -26,6 +26,7 @@ def instance_fields(instance: Instance) -> dict[str, object]:
         "node": str(instance.node),
         "addresses": list(instance.addresses),
         "reason": instance.reason,
+        **({"timed_out": True} if instance.timed_out else {}),
     }
 
 
