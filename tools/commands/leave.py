@@ -22,6 +22,7 @@ from covey.security.member_files import (
     modes_in,
     stores,
 )
+from covey.security.member_record import MEMBER_FILE
 from covey.security.os_key_store import delete_secret
 from covey.security.secret import Secret
 from covey.security.trust.authority import GUEST_SUFFIX, KEY_FILE, REQUEST_FILE, REVOCATIONS_FILE
@@ -37,7 +38,14 @@ from covey.tools.stores import writable_system_store
 
 _BACKUP_SUFFIX = re.compile(r"\.\d{8}T\d{6}(-\d+)?$")
 _KEY_FILES = (KEY_FILE, f"{KEY_FILE}_secret", REQUEST_FILE)
-_COMMON_FILES = (SECRET_FILE, *MEMBER_FILES["authority"], SEEDS_FILE, "mqtt-certificate.pem", "mqtt-key.pem")
+_COMMON_FILES = (
+    SECRET_FILE,
+    MEMBER_FILE,
+    *MEMBER_FILES["authority"],
+    SEEDS_FILE,
+    "mqtt-certificate.pem",
+    "mqtt-key.pem",
+)
 
 
 @click.command(short_help="Remove a membership.")
@@ -54,7 +62,7 @@ def command(name: str | None, mesh: str | None, *, system: bool, yes: bool, as_j
     """Delete this account's secret or keys for MESH.
 
     Nodes that are running stay in the mesh until they stop. The other members are not told: to exclude a machine that
-    may have kept a copy, revoke it or replace the secret: covey invite --new --replace
+    may have kept a copy, run `covey remove NAME` on another one.
     """
     if name and mesh and name != mesh:
         raise click.UsageError("give either MESH or --mesh")

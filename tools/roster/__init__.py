@@ -1,0 +1,1 @@
+"""The parts of `covey members` and `covey remove`."""

@@ -1,0 +1,191 @@
+"""Finds out who is in the list of members, and where their programs run."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from covey.endpoint import without_port
+from covey.errors import CoveyError
+from covey.mesh.pairing import invite_command, removal_advice
+from covey.mesh.roster.keeper import RosterKeeper, announced_id, short
+from covey.security.member_files import SecretSource, find_store, system_store
+from covey.security.roster.core import Entry, Listing
+from covey.system.interface_lookup import is_local_address
+from covey.system.shell import shell_command
+from covey.tools.advice import printable
+from covey.tools.nodes import (
+    look_for_busy,
+    open_node,
+    secret_of,
+    wait_for_announced,
+    wait_for_slow_link,
+    wait_until_complete,
+)
+from covey.tools.options import MeshOptions, mesh_argument
+from covey.tools.pairing.listing import refuse_if_removed
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.peer import Peer
+
+_LISTENING_TIME = 1.0
+"""Seconds in which members with a newer secret answer. They are no peers, so discovery does not wait for them."""
+_COMPARISON_TIME = 5.0
+"""Seconds after which a peer that does not compare its list is passed over."""
+HERE = "this machine"
+"""Stands for every address of this machine."""
+
+
+class Survey:
+    """The list after a comparison with the running members, and their programs.
+
+    Attributes:
+        programs: the peers of each member, by the ID of its entry.
+        unlisted: the peers that have the secret, but no entry in this list.
+    """
+
+    def __init__(self, node: Node, listing: Listing) -> None:
+        self.node = node
+        self.listing = listing
+        self.programs: dict[bytes, list[Peer]] = {id_: [] for id_ in listing.roster.members}
+        self.unlisted: list[Peer] = []
+        by_short_id = {short(id_): peers for id_, peers in self.programs.items()}
+        for peer in node.peers():
+            by_short_id.get(announced_id(peer.headers), self.unlisted).append(peer)
+
+    @property
+    def members(self) -> list[Entry]:
+        """The members, by name and then by age."""
+        return in_order(self.listing.roster.members.values())
+
+    def hosts(self, entry: Entry) -> list[str]:
+        """Return the addresses at which a member's programs run, or `HERE`."""
+        hosts = {HERE if is_local_address(host) else host for host in map(host_of, self.programs[entry.id])}
+        if entry.id == self.listing.id:
+            hosts.add(HERE)
+        return sorted(hosts)
+
+
+def listed_node(options: MeshOptions, *, advice: str = "") -> Node:
+    """Return a node that has an entry in a list of members, not yet entered.
+
+    Args:
+        advice: what else to do if there is no list.
+
+    Raises:
+        UsageError: there is no list.
+        CoveyError: this machine was removed.
+    """
+    mode = options.trust.chosen_mode()
+    if mode != "secret":
+        raise click.UsageError(
+            f"the mesh {options.mesh!r} has no list of members, because its security mode is {mode}"
+        )
+    invite = invite_command(options.mesh)
+    if options.trust.source.is_private:
+        raise click.UsageError(
+            f"this account has paired no machine in the mesh {options.mesh!r}; begin with: {invite}"
+        )
+    node = open_node(options, explains_itself=True)
+    secret = secret_of(node)
+    if secret is None or secret.member is None:
+        raise click.UsageError(
+            "this membership has no list of members, because its secret was copied, or was paired by an earlier "
+            f"version. To get the list, pair each machine once: run `{invite}` on a member, and the command that it "
+            f"prints on the other{advice and f'. {advice}'}"
+        )
+    refuse_if_removed(secret, options.mesh)
+    # While the members change secrets, they refuse each other's handshakes, which is no news to the user.
+    logging.getLogger("covey.mesh.trust.authorization").disabled = True
+    return node
+
+
+def replacement_steps(options: MeshOptions) -> str:
+    """Return how to remove a machine without the list."""
+    invite = f"covey invite --new --replace{mesh_argument(options.mesh)}"
+    join = "covey join CODE --replace"
+    if options.trust.secret_file:
+        invite += f" --secret-file {shell_command(options.trust.secret_file)}"
+        return f"To remove a machine, replace the secret: run `{invite}`, and copy that file to each machine that stays"
+    if options.trust.source is SecretSource.MEMBERSHIP and find_store(options.mesh) == system_store():
+        invite = f"sudo {invite} --system"
+        join = f"sudo {join} --system"
+    return (
+        f"To remove a machine, replace the secret: run `{invite}` on one that stays, and `{join}` on each of the "
+        f"others, with further codes from `{invite.replace(' --new --replace', '')}`"
+    )
+
+
+def keeper_of(node: Node) -> RosterKeeper:
+    """Return what follows the list of a running node from `listed_node`."""
+    keeper = node._running.enforcer.roster
+    assert keeper is not None
+    return keeper
+
+
+async def take_survey(node: Node, wait: float) -> Survey:
+    """Find the running members, and compare lists with them. Raises CoveyError if this machine is no member."""
+    keeper = keeper_of(node)
+    while True:
+        before = await current_listing(keeper)
+        await asyncio.gather(
+            wait_until_complete(node, wait), look_for_busy(node), asyncio.sleep(_LISTENING_TIME)
+        )
+        await wait_for_slow_link(node)
+        await wait_for_announced(node)
+        roster = (await current_listing(keeper)).roster
+        # Confirmations are not part of the digest, so only a comparison shows whether a missing one has been given.
+        lacks_confirmation = not all(map(roster.has_stored, roster.members.values()))
+        own = short(roster.digest)
+        peers = [peer for peer in node.peers() if lacks_confirmation or keeper.digests.get(peer.uuid) != own]
+        await compare_with_machines(keeper, peers)
+        listing = await current_listing(keeper)
+        # A new secret has ended all connections, so the search begins again.
+        if listing.roster.tie == before.roster.tie:
+            return Survey(node, listing)
+
+
+async def current_listing(keeper: RosterKeeper) -> Listing:
+    """Return the list, with what other programs have stored. Raises CoveyError if this machine is no member."""
+    outcome = await keeper.update()
+    if outcome is None:
+        raise CoveyError("the secret was replaced meanwhile, and the list of members with it")
+    if not outcome.listing.is_member:
+        raise CoveyError(removal_advice(keeper.mesh))
+    return outcome.listing
+
+
+async def compare_with_machines(keeper: RosterKeeper, peers: Iterable[Peer]) -> None:
+    """Compare lists with one peer of each membership and digest."""
+    chosen = {(announced_id(peer.headers), keeper.digests.get(peer.uuid)): peer for peer in peers}
+    tasks = [keeper.comparisons.with_peer(peer.uuid) for (id_, _), peer in chosen.items() if id_]
+    if tasks:
+        await asyncio.wait(tasks, timeout=_COMPARISON_TIME)
+    for task in tasks:
+        task.cancel()
+
+
+def is_writable(node: Node) -> bool:
+    """Whether this user may change the files of a node's membership."""
+    return os.access(os.path.dirname(keeper_of(node).trust.secret.path), os.W_OK)
+
+
+def in_order(entries: Iterable[Entry]) -> list[Entry]:
+    """Sort entries by name, and then by age."""
+    return sorted(entries, key=lambda entry: (entry.machine.name, entry.paired, entry.id))
+
+
+def host_of(peer: Peer) -> str:
+    """Return the address of a peer's machine."""
+    return without_port(peer.endpoint.partition("://")[2]).strip("[]")
+
+
+def describe_programs(peers: Sequence[Peer]) -> str:
+    """Return the names and the addresses of programs, for a message."""
+    return ", ".join(sorted(printable(f"{peer.name} at {host_of(peer)}") for peer in peers))
