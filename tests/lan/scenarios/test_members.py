@@ -1,6 +1,7 @@
 """`covey members` and `covey remove`, on machines that were paired with a code."""
 
 import json
+import shutil
 import sys
 
 import pytest
@@ -77,3 +78,70 @@ async def test_any_member_lists_the_machines_that_are_off(paired):
     table = (await cellar.run("members")).output.splitlines()
     assert table[0].split() == ["NAME", "ACCOUNT", "PAIRED", "INVITED", "BY", "STATE"]
     assert any(row.startswith("laptop") and row.endswith("not running") for row in table)
+
+
+async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
+    office, cellar, spare, laptop = await paired("office", "cellar", "spare", "laptop")
+    await cellar.serve()
+    assert await office.may_call(cellar)
+    removal = await office.run("remove", "laptop", "--json")
+    assert removal.status == 0, removal.errors
+    assert [member["name"] for member in json.loads(removal.output)["still_admitted_by"]] == ["spare"]
+
+    refused = await spare.invite(cellar, "--replace")
+    assert (refused.status, "has missed a change" in refused.errors) == (2, True)
+    assert await spare.may_call(cellar)
+    assert all(member["is_current"] for member in await office.members())
+    again = await spare.run("remove", "laptop")
+    assert (again.status, "already removed: laptop" in again.errors) == (0, True)
+
+    for words in (["members"], ["status"], ["invite"], ["mqtt", "password", "plug"]):
+        done = await laptop.run(*words)
+        assert "this machine was removed" in done.output + done.errors
+    assert not await laptop.may_call(cellar, 1)
+    assert (await cellar.invite(laptop)).status == 0
+    assert await laptop.may_call(cellar)
+
+
+@pytest.mark.parametrize("path", ["firewall", "seed"])
+async def test_a_machine_that_hears_no_broadcasts_catches_up_by_itself(paired, path):
+    office, desktop, _ = await paired("office", "desktop", "laptop")
+    removal = await office.run("remove", "laptop")
+    assert (removal.status, "no other machine knows yet" in removal.errors) == (1, True)
+    desktop.host.shell(_FIREWALL)
+    if path == "seed":
+        desktop.host.shell("nft insert rule inet filter input meta l4proto udp drop")
+        office.variables["COVEY_SEED"] = desktop.variables["COVEY_SEED"] = office.host.address
+    await office.serve()
+    assert await desktop.may_call(office)
+
+
+async def test_a_removal_that_cannot_work_changes_nothing(paired, tmp_path):
+    office, cellar, laptop = await paired("office", "cellar", "laptop")
+    secret = (office.folder / "secret").read_text()
+
+    async def refusal(machine, *words):
+        done = await machine.run("remove", *words)
+        assert (done.status, (machine.folder / "secret").read_text()) == (2, secret)
+        return done.errors
+
+    assert "own entry" in await refusal(cellar, "cellar")
+    assert "covey invite --new --replace" in await refusal(office, "tablet")
+
+    laptop.variables["COVEY_SEED"] = office.variables["COVEY_SEED"] = laptop.host.address
+    await laptop.serve()
+    assert await office.may_call(laptop)
+    assert "the only seed" in await refusal(office, "laptop")
+
+    copy = Machine(laptop.host, tmp_path / "copy")
+    shutil.copytree(office.folder, copy.folder)
+    copied = await copy.start("agent", "--json")
+    await copied.read_json(event="entered")
+    assert "also in use on the machine to be removed" in await refusal(office, "laptop")
+    copied.terminate()
+    await copied.wait()
+
+    (copy.folder / "member").unlink()
+    assert "no list of members" in await refusal(copy, "cellar")
+    await (await copy.start("agent", "--json")).read_json(event="entered")
+    assert "add --unlisted" in await refusal(office, "cellar")

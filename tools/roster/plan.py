@@ -1,0 +1,172 @@
+"""Decides what `covey remove` would do, refuses what cannot work, and describes the rest."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+import click
+
+from covey.endpoint import parse_tcp
+from covey.mesh.headers import HEADER_MQTT
+from covey.mesh.roster.keeper import short
+from covey.security.roster.core import Entry
+from covey.tools.advice import printable
+from covey.tools.nodes import incomplete_text
+from covey.tools.options import MeshOptions, mesh_argument
+
+from .survey import HERE, Survey, describe_programs, in_order, replacement_steps
+
+_OFF_LINK = ("seed", "gossip", "manual")
+"""The backends that find peers through a hub."""
+
+
+class Plan:
+    """The removal of the machines with these names or IDs. Raises UsageError if one is unknown or ambiguous.
+
+    Attributes:
+        removed: the members to remove.
+        former: the named entries that are no members any more.
+    """
+
+    def __init__(self, survey: Survey, names: Sequence[str], options: MeshOptions) -> None:
+        self._survey = survey
+        self._options = options
+        self._roster = survey.listing.roster
+        self._name_counts = Counter(entry.machine.name for entry in self._roster.entries)
+        named = in_order({entry.id: entry for name in names for entry in self._find(name)}.values())
+        self.removed = [entry for entry in named if entry.id in self._roster.members]
+        self.former = [entry for entry in named if entry.id not in self._roster.members]
+        gone = {entry.id for entry in self.removed}
+        self.staying = [entry for entry in survey.members if entry.id not in gone]
+
+    def names(self, entries: Iterable[Entry]) -> str:
+        """Return the names of entries, each with its account and ID if it has a namesake."""
+        return ", ".join(
+            _full_name(entry) if self._name_counts[entry.machine.name] != 1 else printable(entry.machine.name)
+            for entry in entries
+        )
+
+    def _find(self, name: str) -> list[Entry]:
+        entries = self._roster.entries
+        matches = [
+            entry for entry in entries if name == entry.machine.name or name.lower() == short(entry.id)
+        ]
+        members = in_order(entry for entry in matches if entry.id in self._roster.members)
+        if not matches:
+            raise click.UsageError(
+                f"no member has the name or ID {name!r}; the members are {self.names(self._survey.members)}. "
+                "If its folder was copied from a member, remove that member and pair it again. "
+                f"Otherwise, the list cannot help. {replacement_steps(self._options)}"
+            )
+        if len(members) > 1:
+            others = " ".join(short(entry.id) for entry in members if entry.id != self._survey.listing.id)
+            raise click.UsageError(
+                f"several members have the name {name!r}: {', '.join(map(_full_name, members))}. Choose by ID, and "
+                f"name all entries of a lost machine, as in: {self._command(others)}"
+            )
+        return members or matches
+
+    def _command(self, arguments: str) -> str:
+        return f"covey remove {arguments}{mesh_argument(self._options.mesh)}"
+
+    # -- refusals
+
+    def check(self, *, cuts_off_unlisted: bool) -> None:
+        """Raise UsageError if the removal would not exclude the machines, or would cut off more than the user knows."""
+        survey = self._survey
+        if any(entry.id == survey.listing.id for entry in self.removed):
+            raise _refusal(
+                "that is this machine's own entry; remove it from another machine. If the lost machine is a copy of "
+                "this one, first pair this one again"
+            )
+        if copied := self._copied():
+            raise _refusal(
+                f"the key of {self.names(copied)} is also in use on the machine to be removed, which would so get the "
+                "new secret. Remove that entry too, from another machine if necessary, and pair its own machine again"
+            )
+        if self._removes_only_seed():
+            raise _refusal(
+                "that machine is the only seed, without which members in other networks would not hear of the removal. "
+                f"First give them another seed, or do without the list. {replacement_steps(self._options)}"
+            )
+        if survey.unlisted and not cuts_off_unlisted:
+            raise _refusal(
+                f"these programs are not listed, and would be cut off: {describe_programs(survey.unlisted)}. "
+                "Pair their machines with this version of covey, or add --unlisted. A container that mounts only a "
+                "member's secret follows that file, so --unlisted is right for it"
+            )
+
+    def _hosts_of_removed(self) -> set[str]:
+        return {host for entry in self.removed for host in self._survey.hosts(entry)}
+
+    def _copied(self) -> list[Entry]:
+        """Return the members that stay, but run both on a machine that is being removed and on another one."""
+        lost = self._hosts_of_removed() - {HERE}
+        places = ((entry, set(self._survey.hosts(entry))) for entry in self.staying)
+        return [entry for entry, hosts in places if hosts & lost and hosts - lost]
+
+    def _removes_only_seed(self) -> bool:
+        survey = self._survey
+        running = survey.node._running
+        discover = running.connections.config.discover
+        seeds = (*discover.seeds, *discover.gossip_connect)
+        stays_off_link = any(
+            peer.via in _OFF_LINK for one in self.staying for peer in survey.programs[one.id]
+        )
+        if discover.gossip_bind or not (seeds or stays_off_link):
+            return False
+        relays = running.connections.relays
+        # Every node with seeds is a hub too, but nobody has this one as a seed.
+        if hubs := {hub.uuid for hub in (relays.hubs if relays else ())} - {None, survey.node.uuid}:
+            return hubs <= {peer.uuid for entry in self.removed for peer in survey.programs[entry.id]}
+        # A seed that is off can be recognized only by its name.
+        seed_names = {parse_tcp(seed, for_bind=False).host.partition(".")[0] for seed in seeds}
+        return bool(seeds) and seed_names <= {entry.machine.name.partition(".")[0] for entry in self.removed}
+
+    # -- consequences
+
+    def preview(self) -> Iterator[str]:
+        """Yield what the user must know before the removal."""
+        survey = self._survey
+        yield f"to be removed: {', '.join(map(_full_name, self.removed))}"
+        yield f"staying: {self.names(self.staying)}; any other machine is cut off, and must be paired again"
+        gone = {entry.id for entry in self.removed}
+        if invited := [entry for entry in self.staying if entry.inviter in gone]:
+            yield f"invited by a machine that is being removed, and staying: {self.names(invited)}"
+        if neighbours := self._neighbours():
+            yield (
+                f"staying, although at the address or under the name of a removed entry: {self.names(neighbours)}; "
+                "to exclude a whole machine, remove all its entries"
+            )
+        for entry in self.staying:
+            if len(hosts := survey.hosts(entry)) > 1:
+                yield f"{self.names([entry])} runs at {' and '.join(hosts)}; every copy of its folder stays a member"
+        if survey.unlisted:
+            yield f"not listed, and cut off: {describe_programs(survey.unlisted)}"
+        if brokers := [peer for peer in survey.node.peers() if HEADER_MQTT in peer.headers]:
+            yield f"brokers whose MQTT and HTTP clients are disconnected: {describe_programs(brokers)}"
+        if incomplete := incomplete_text(survey.node):
+            yield incomplete
+        password = f"covey mqtt password NAME{mesh_argument(self._options.mesh)}"
+        yield f"calls that are running fail, and MQTT and HTTP clients need new passwords: {password}"
+        yield "programs with a copy of the secret, as by LoadCredential=, need the new file and a restart"
+        yield "if a removed machine knew the token of a status page, delete that token's file"
+
+    def _neighbours(self) -> list[Entry]:
+        """Return the members that stay, but are probably other accounts of a machine that is being removed."""
+        lost = self._hosts_of_removed()
+        names = {entry.machine.name for entry in self.removed}
+        return [
+            entry
+            for entry in self.staying
+            if entry.machine.name in names or lost.intersection(self._survey.hosts(entry))
+        ]
+
+
+def _full_name(entry: Entry) -> str:
+    return printable(f"{entry.machine.name} ({entry.machine.account}, {short(entry.id)})")
+
+
+def _refusal(reason: str) -> click.UsageError:
+    return click.UsageError(f"nothing was changed, because {reason}")
