@@ -53,7 +53,8 @@ class Model:
 
     Attributes:
         retained: the messages that clients have retained.
-        kept: those that a program keeps. Each replaces an older retained message for good, and yields to a newer one.
+        kept: those that a program keeps. Each replaces an older retained message for good, yields to a newer one,
+            and is released after a deletion.
         states: all messages that were ever retained, or registered as wills.
     """
 
@@ -136,8 +137,7 @@ class Model:
             return
         table.pop(topic, None)
         self._current.pop(topic, None)
-        if topic in self.kept:
-            self._current[topic] = self.kept[topic]
+        self.kept.pop(topic, None)
 
     def _share(self, group, message):
         members = {client: session for client, session in self.sessions.items() if group in session.groups}
