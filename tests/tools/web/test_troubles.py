@@ -105,8 +105,8 @@ async def start(host, name="", topic="log"):
 
 
 async def keep_picture(page, name):
-    """Save a screenshot in the folder that COVEY_TEST_PICTURES names, for a look at the layout."""
-    if folder := os.environ.get("COVEY_TEST_PICTURES"):
+    """Save a screenshot in the folder that PAGE_PICTURES names, for a look at the layout."""
+    if folder := os.environ.get("PAGE_PICTURES"):
         await page.picture(Path(folder) / f"{name}.png")
 
 
