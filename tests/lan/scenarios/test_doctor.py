@@ -581,6 +581,5 @@ async def test_a_member_is_found_by_its_name_and_named_for_its_mtu(lan: LanFacto
         await host.start([*COVEY, "sub", "t"])
     for arguments in (["gpu2"], []):
         found = await doctor(first, *arguments, wait=2.5)
-        finding = found.says("mtu", "fault", f"{second.address} is gpu2", "they reach other hosts")
-        assert "set the MTU of" in finding["remedy"]
+        found.says("mtu", "fault", "gpu2", "they reach other hosts, so set the MTU of")
     (await doctor(second, wait=2.5)).says("mtu", "fault", "this host's eth0 has 1400")

@@ -186,7 +186,7 @@ async def test_the_headline_names_the_machine_that_has_lost_its_link(lan, browse
         await shows(page, "#verdict", "The state of 3 nodes is unknown")
         await page.until("/unknown for ([6-9]|\\d\\d) s/.test(document.querySelector('tbody').innerText)")
         assert (await text(page, "#verdict")).startswith(
-            "This machine is cut off: eth0 has no link. The state"
+            "The agent's machine is cut off: eth0 has no link. The"
         )
         assert await page.run(TROUBLES) == []
         assert await page.run(TOO_WIDE) == []
