@@ -1,7 +1,7 @@
 """The datagrams by which a node learns of members that are alive, but do not answer.
 
-"Busy members" in `docs/internals/wire/announcement.md` describes them. They have no sequence number, and are no sign of
-life for any failure detector.
+"Absent members" in `docs/internals/wire/announcement.md` describes them. They have no sequence number, and are no sign
+of life for any failure detector.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ _MAX_HEADER = 200
 """Characters of a header's value up to which even a full description keeps it, at the cost of the services."""
 _PARTIAL = 1
 _CERTAIN = 2
+_LOST = 4
 _HEAD_SIZE = 21
 """Bytes of a description before its advertisement."""
 
@@ -39,6 +40,8 @@ class Description(Value):
     """Whether it is known not to answer. Otherwise it may only have had nothing to say."""
     is_partial: bool = False
     """Whether its groups and services are left out."""
+    is_lost: bool = False
+    """Whether it counts as dead, although it may only be cut off."""
 
     def encode(self, room: int) -> bytes | None:
         """Return at most `room` bytes; None if not even the name and covey's own headers fit."""
@@ -48,7 +51,7 @@ class Description(Value):
         short = {name: value for name, value in own.items() if len(value) <= _MAX_HEADER}
         whole = replace(self.advertisement, headers=own)
         body_room = wire.CONTENT_AT + room - _HEAD_SIZE
-        flags = _CERTAIN if self.is_certain else 0
+        flags = (_CERTAIN if self.is_certain else 0) | (_LOST if self.is_lost else 0)
         if wire.encode_advertisement(whole, body_room) is None:
             whole = replace(whole, headers=short)
         content = None if self.is_partial else wire.encode_advertisement(whole, body_room)
@@ -68,7 +71,9 @@ class Description(Value):
         silence = fields.number(4) / 1000
         flags = fields.number(1)
         advertisement = wire.decode_advertisement(content[_HEAD_SIZE:])
-        return cls(uuid, advertisement, silence, bool(flags & _CERTAIN), bool(flags & _PARTIAL))
+        return cls(
+            uuid, advertisement, silence, bool(flags & _CERTAIN), bool(flags & _PARTIAL), bool(flags & _LOST)
+        )
 
 
 class RollCalls:

@@ -5,6 +5,7 @@
 | `interface.py` | services, the catalog, trust and `Node` |
 | `topic_host.py` | topics, which define their own view of the node, so that they can be tested without one |
 | `shutdown.py` | a leaving node, which waits for both peers and topics |
+| `reach.py` | the same, until the members that its messages are meant for have connected |
 | `last_look.py` | the same, if it has published and met no other machine |
 
 In the other direction, membership knows only the `Owner` of `connections/owner.py`.

@@ -16,7 +16,7 @@ from covey.system.interface_lookup import is_local_address
 
 from ..config import as_tags, checked_group
 from ..headers import HEADER_HOST
-from ..members.interface import BusyMember, Members
+from ..members.interface import AbsentMember, Members
 from ..peer import Peer
 from ..trust_mode import Trust
 from .agents import Agents, host_of
@@ -118,7 +118,7 @@ class TagFilter:
             inherits_tags(provider, agent, authority) for agent in [*self.owners(lacking), *restarting]
         )
 
-    def needs(self, member: BusyMember, service: str, tags: Tags) -> bool:
+    def needs(self, member: AbsentMember, service: str, tags: Tags) -> bool:
         """Whether a busy member may be a call's provider, or that provider's agent on whichever machine."""
         if member.is_agent:
             # The provider may have the other tags itself.

@@ -24,14 +24,10 @@ _POLL_INTERVAL = 0.01
 
 async def check_list(discovery: Completeness, hears_newer_list: Callable[[], bool]) -> None:
     """Wait until the node has met the members that it can find, and has the newest list among them."""
-
-    def only_evasive_are_missing() -> bool:
-        # Do not wait for evasive members: a stopped one sends no list, and would delay every command. But wait for
-        # other missing members. For some seconds after its revocation, a member still sends a census, and the members
-        # that it names may have the new list.
-        return discovery.missing_members.ask_and_check_evasive()
-
-    await discovery.search(until=only_evasive_are_missing)
+    # Do not wait for evasive members: a stopped one sends no list, and would delay every command. But wait for other
+    # absent members. For some seconds after its revocation, a member still sends a census, and the members that it
+    # names may have the new list.
+    await discovery.find_responsive()
     await wait_for_list(hears_newer_list)
 
 

@@ -29,6 +29,7 @@ from covey.util.bounded import BoundedTable
 from ..trust_mode import MayClaim, Trust, any_claim, claimed_ids
 
 if TYPE_CHECKING:
+    from covey.discovery.announce.roll_call import RollCalls
     from covey.discovery.beacon.codec import BeaconCodec
     from covey.discovery.etcd.records import RecordCodec
     from covey.discovery.relay.wire import HubSealing as RequestSeal
@@ -197,7 +198,20 @@ class KeyTrust(Trust):
         refused: Callable[[str, str], None],
     ) -> Announcer:
         sealing = self.announcements()
-        return MemberAnnouncer(uuid, sealing, listener, sequence, os.urandom, refused=refused, host=host)
+        return MemberAnnouncer(
+            uuid,
+            sealing,
+            listener,
+            sequence,
+            os.urandom,
+            refused=refused,
+            host=host,
+            roll_calls=self.roll_calls(uuid),
+        )
+
+    def roll_calls(self, uuid: UUID) -> RollCalls | None:
+        """Return what seals a node's roll calls and answers; None if the mode has none."""
+        return None
 
     def beacons(self) -> BeaconCodec:
         from covey.discovery.beacon.sealed import SignedBeacons

@@ -136,13 +136,16 @@ class EpochKeys:
 
     def opening_key(self, nonce: bytes) -> bytes | None:
         """Return the key for a datagram with this nonce; None for an outsider's, or if we lack the list."""
-        number = self._number_in(nonce)
-        if number <= self.newest:
-            return self._key(number)
-        if nonce not in self._unreadable:  # A stored record may be read again and again.
-            self._unreadable[nonce] = number, self._clock()
+        key = self.known_key(nonce)
+        if key is None and nonce not in self._unreadable:  # A stored record may be read again and again.
+            self._unreadable[nonce] = self._number_in(nonce), self._clock()
             self.on_rumour()
-        return None
+        return key
+
+    def known_key(self, nonce: bytes) -> bytes | None:
+        """Like `opening_key`, but take no note of an unreadable datagram, so that any thread may call this."""
+        number = self._number_in(nonce)
+        return self._key(number) if number <= self.newest else None
 
     def missing(self) -> int:
         """Return the number of a newer list that members use here and that we lack; 0 for none.

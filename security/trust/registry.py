@@ -78,6 +78,20 @@ class MemberRegistry:
         The newest one may have been received earlier than `data`. It is stored if it is valid. `data` is empty if the
         peer has no certificate; `now` is in Unix seconds.
         """
+        certificate = self.check_certificate(data, curve_key, now)
+        if isinstance(certificate, Rejection):
+            return certificate
+        self._latest_not_before = max(self._latest_not_before, certificate.not_before)
+        self._certificates[curve_key] = certificate
+        self._by_id[short_id(curve_key)] = curve_key
+        self._certificates.move_to_end(curve_key)
+        if len(self._certificates) > MAX_CERTIFICATES:
+            forgotten, _ = self._certificates.popitem(last=False)
+            self._by_id.pop(short_id(forgotten), None)
+        return certificate
+
+    def check_certificate(self, data: bytes, curve_key: bytes, now: float) -> Certificate | Rejection:
+        """Like `verify_certificate`, but store nothing, so that any thread may call this."""
         if not data:
             return Rejection(Refusal.MISSING)
         known = self._certificates.get(curve_key)
@@ -97,16 +111,7 @@ class MemberRegistry:
         if known is not None and not certificate.replaces(known):
             certificate = known
         refusal = self.refusal(certificate, now)
-        if refusal is not None:
-            return Rejection(refusal, certificate.name)
-        self._latest_not_before = max(self._latest_not_before, certificate.not_before)
-        self._certificates[curve_key] = certificate
-        self._by_id[short_id(curve_key)] = curve_key
-        self._certificates.move_to_end(curve_key)
-        if len(self._certificates) > MAX_CERTIFICATES:
-            forgotten, _ = self._certificates.popitem(last=False)
-            self._by_id.pop(short_id(forgotten), None)
-        return certificate
+        return certificate if refusal is None else Rejection(refusal, certificate.name)
 
     def follow(self, data: bytes) -> tuple[bytes, ...] | None:
         """Apply a key rotation. Return the public keys of the members that it excludes, or None if it is not new.

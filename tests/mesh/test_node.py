@@ -493,7 +493,7 @@ async def test_leaving_does_not_wait_for_departed_peers(enter: Factory, count: i
     await event_of(events, Exited)
     assert not (b._runtime.connections.is_open and b._runtime.topics.publication.lacks_subscribers())
     b._runtime.shutdown._last_peer_at -= 1
-    await b._runtime.discovery.busy.wait(
+    await b._runtime.discovery.absent.wait(
         lambda _: True
     )  # A new node without a census looks for busy members.
     await b.publish("t", "to nobody")

@@ -244,7 +244,7 @@ async def call_all(
         reason = f"no node has the tag {' and '.join(tags)}" if tags else original_text(error)
         report_failure(service, error, no_peers_text(node) or reason, as_json=as_json)
         return False
-    if has_succeeded and (incomplete := incomplete_text(node)):
+    if has_succeeded and (incomplete := incomplete_text(node, lambda member: member.may_offer(service))):
         write_notice(incomplete)
     return has_succeeded
 

@@ -38,7 +38,7 @@ async def check_meeting(
             async with timers.timeout(_TIMEOUT):
                 await _wait_for_other_host(node, own)
                 return []
-        if node._running.discovery.busy.unmet():
+        if node._running.discovery.absent.busy(lambda _member: True):
             return []  # A program that computes has answered the roll call, so the hosts reach each other.
     # Those members may have been short programs that have ended.
     async with BeaconListener(host.used, ours.codec, ours.sealing) as listener:

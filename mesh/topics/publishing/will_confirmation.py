@@ -44,6 +44,7 @@ class WillConfirmation:
     async def wait_for_all(self, topic: str) -> None:
         """Wait until all reachable subscribers have a topic's last words, and warn of the others."""
         await self._wait_for_neighbours()
+        await self._host.look_for_subscribers(topic)
         sessions = self._recipients.sessions.values()
         nodes = self._connecting(topic) | {one.uuid for one in sessions if _must_confirm(one, topic)}
         unconfirmed = await self.wait_for(nodes, topic)

@@ -20,7 +20,7 @@ import asyncio, json, sys, covey
 async def main():
     async with covey.Node(secret=covey.Secret(b"\\1" * 32), **json.loads(sys.argv[1])) as node:
         await node._running.discovery.wait_complete(float(sys.argv[2]))
-        print(json.dumps([[peer.name for peer in node.peers()], node._running.discovery.unheard().reasons]))
+        print(json.dumps([[peer.name for peer in node.peers()], node._running.discovery.absence().reasons]))
 
 asyncio.run(main())
 """

@@ -75,8 +75,8 @@ def play(key, seed=0, *, shows_log=False):
         for variable in ("HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME"):
             patch.setenv(variable, folder)
         patch.setattr("covey.discovery.mdns.MdnsSource", partial(MdnsModel, []))
-        patch.setattr("covey.files.worker.worker_queue", _ThreadForEachOperation)
-        patch.setattr("covey.files.worker.start_worker", lambda *_: None)
+        patch.setattr("covey.files.worker.native", lambda *_: _ThreadForEachOperation)
+        patch.setattr("covey.files.worker.start_thread", lambda *_: None)
         patch.setattr("covey.files.worker.Worker.stalled", 0.0)
         log = logging.getLogger("covey")
         level = log.level

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import re
 
 import pytest
 
@@ -167,7 +168,7 @@ async def test_an_operation_waits_for_the_busy_member_that_it_needs(
     assert mesh.received == expected
     warnings = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
     assert len(warnings) <= 1
-    assert all(text.startswith("leaving: waiting for 'worker'") for text in warnings)
+    assert all(re.search("(waiting for|waits for subscriber) 'worker'", text) for text in warnings)
 
 
 async def publish_elsewhere(node):

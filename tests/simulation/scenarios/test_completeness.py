@@ -89,7 +89,7 @@ async def test_a_member_that_never_answers_is_named_and_given_up(world):
     members[0].stop()
     new = await world.host("new", lan).start_node()
     assert 2.5 < await settle(world, new) < 3.2
-    assert await ask(new, lambda found: (found.is_complete, found.unheard().reasons)) == (
+    assert await ask(new, lambda found: (found.is_complete, found.absence().reasons)) == (
         True,
         ["'m0' is busy or suspended, and has not answered"],
     )
@@ -98,16 +98,16 @@ async def test_a_member_that_never_answers_is_named_and_given_up(world):
 @pytest.mark.parametrize("query", ["get", "find"])
 @pytest.mark.parametrize("is_stopped", [False, True])
 @simulated
-async def test_a_query_warns_once_of_a_member_that_has_not_answered(world, caplog, query, is_stopped):
+async def test_a_query_does_not_warn_of_a_silent_member_that_it_does_not_need(
+    world, caplog, query, is_stopped
+):
     members = await established(world, lan := world.link(), 2)
     if is_stopped:
         members[0].stop()
     new = await world.host("new", lan).start_node()
     for _ in range(2):
         assert await new.run(getattr(new.node, query)("web")) == []
-    assert caplog.text.count("some nodes may be missing") == (
-        is_stopped and query == "get"
-    )  # It offers no port.
+    assert "some nodes may be missing" not in caplog.text
 
 
 @simulated

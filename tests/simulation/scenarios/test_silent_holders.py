@@ -28,6 +28,13 @@ async def publisher(house, name, topic, **options):
     return process
 
 
+async def former_holder(house):
+    """Return a publisher that has no value, although its announcements say that it may have one below `house/`."""
+    process = await publisher(house, "camera", "house/camera", keep=True)
+    await process.run(process.node.forget("house/camera"))
+    return process
+
+
 async def read(reader, call, pattern):
     """Return the data that a call returns, and whether that is only the partial result of its error."""
 
@@ -106,7 +113,7 @@ async def test_without_a_keeper_a_silent_publisher_matters_only_if_it_is_unknown
     for number in range(sensors):
         await publisher(house, f"sensor{number}", "garden/soil")
     await publisher(house, "heater", STATUS, keep=True)
-    reader = await reader_of(house, age, await publisher(house, "camera", "cam/0"))
+    reader = await reader_of(house, age, await former_holder(house))
     assert await read(reader, "get", "house/") == ([b"online"] if is_known else ([b"online"], "incomplete"))
 
 
@@ -142,7 +149,7 @@ async def test_a_silent_publisher_fails_the_reads_of_what_it_is_known_to_keep(wo
 async def test_a_new_node_stops_missing_a_member_that_has_exited(world, tmp_path):
     house = House(world, tmp_path)
     await publisher(house, "heater", STATUS, keep=True)
-    camera = await publisher(house, "camera", "cam/0")
+    camera = await former_holder(house)
     reader = await reader_of(house, "new", camera)
     await asyncio.sleep(15)
     assert await read(reader, "get", "house/") == ([b"online"], "incomplete")

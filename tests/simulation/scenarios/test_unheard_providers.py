@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import covey
-from covey.mesh.completeness.prefixes import PrefixQueries
+from covey.mesh.completeness.informant import Informant
 from covey.mesh.completeness.provider_queries import ProviderQueries
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.internal import unheard_providers
@@ -122,7 +122,7 @@ async def test_with_pinned_keys_members_reveal_only_that_it_is_silent(world, tmp
 async def test_it_has_no_name_if_the_members_cannot_be_asked(world, monkeypatch):
     mesh = await fleet(world)
     monkeypatch.setattr(ProviderQueries, "_handle_query", lambda *_: None)
-    monkeypatch.setattr(PrefixQueries, "_describe_if_silent", lambda *_: None)
+    monkeypatch.setattr(Informant, "_describe", lambda *_: None)
     assert await outcomes(await mesh.add()) == {**ANSWERED, "": covey.NoRoute}
 
 

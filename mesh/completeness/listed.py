@@ -1,4 +1,4 @@
-"""Finds out which unanswering members a new node need not wait for. `prefixes.py` has the queries."""
+"""Asks other members about those that a census or a server lists, but that have not answered this new node."""
 
 from __future__ import annotations
 
@@ -9,15 +9,19 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from covey.discovery.announce.census import fingerprint
 from covey.discovery.announce.wire import KIND_PREFIX_ANSWER, KIND_PREFIX_QUERY, Notice
 from covey.util import timeouts
-from covey.util.bounded import MAX_NODES, BoundedTable
-from covey.util.timers import EarliestTimer
+from covey.util.timers import EarliestTimer, wait_event
 
 from ..headers import HEADER_DETAILS, HEADER_HUB, HEADER_PREFIXES
 from ..peers.record import is_idle
-from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
+from .informant import MAX_QUERIED, Answer, MemberState, encode_query
+from .needs import Need, State
+from .prefixes import may_match
+from .table import SHORT_PROGRAM
 
 if TYPE_CHECKING:
     from covey.discovery.announce.precautions import Challenge, Claim
@@ -26,6 +30,7 @@ if TYPE_CHECKING:
     from ..media.manager import Sources
     from .deadlines import DiscoveryDeadlines
     from .provider_queries import ProviderQueries
+    from .table import AbsentTable
 
 _FIRST_QUERY = 0.05
 """Seconds after the start by which running members have answered on a LAN. Asking sooner would cost queries about
@@ -35,25 +40,21 @@ _BULK_QUERY = 0.5
 even if more members are missing than fit into one query."""
 _ALL_HEARD_INTERVALS = 2.5
 """Intervals in which every node on a link is heard, even if one of its announcements is lost."""
-_SHORT_PROGRAM = 60.0
-"""A node that leaves within this many seconds of its start reports the members that never answered. After that, a
-stopped member would have been declared dead."""
 _INTERVAL = 0.25
 _FANOUT = 3
-"""`_FANOUT` members are asked about the missing ones every `_INTERVAL` seconds. A single informant may be slow, or may
+"""`_FANOUT` members are asked about the absent ones every `_INTERVAL` seconds. A single informant may be slow, or may
 not know them."""
 
 
-class MissingMembers:
+class ListedMembers:
     """Asks the senders of a census about the listed nodes that are not peers. Times are those of the event loop.
 
     Args:
         on_change: called when a wait for them may be over.
+        has_pins: see `Informant`.
 
     Attributes:
         are_required: whether they are reported even long after their deadline; see `require`.
-        excused: returns the members that are known to be busy, and are not waited for here.
-        unneeded: the evasive members that this publisher has given up, because they want none of its topics.
     """
 
     def __init__(
@@ -61,37 +62,26 @@ class MissingMembers:
         connections: Connections,
         sources: Sources,
         deadlines: DiscoveryDeadlines,
+        absent: AbsentTable,
         on_change: Callable[[], None],
+        *,
+        has_pins: bool,
     ) -> None:
         self.are_required = False
-        self.excused: Callable[[], list[UUID]] = list
-        self.unneeded: BoundedTable[UUID, None] = BoundedTable(MAX_NODES)
         self._deadlines = deadlines
         self._connections = connections
         self._sources = sources
+        self._absent = absent
         self._census = connections.announcer.census
         self._on_change = on_change
-        self._queries = PrefixQueries(
-            connections.table,
-            connections.announcer,
-            connections.config.trust,
-            self._handle_answer,
-            connections.check_port,
-        )
+        self._has_pins = has_pins
         self._provider_queries: ProviderQueries | None = None
-        self._unmet: set[int] = set()
-        """The fingerprints of the members that were still missing when the census was closed, or that peers have named
-        in place of a census."""
         self._has_asked_for_keepers = False
         self._refreshed_at = -inf
         self._asked_at = -inf
         self._turn = 0
         self._timer = EarliestTimer(self._keep_asking)
         self._planned_topics: set[str] = set()
-        self._evasive: set[int] = set()
-        self._silent: set[int] = set()
-        """The fingerprints of the missing members that have never published. `_evasive` has those that others have
-        found to be evasive."""
 
     @property
     def _providers(self) -> ProviderQueries:
@@ -103,10 +93,15 @@ class MissingMembers:
         return self._provider_queries
 
     def handle_notice(self, notice: Notice, now: float) -> None:
-        """Handle a query or an answer about prefixes or providers. Raises ProtocolError if it is malformed."""
-        is_about_prefixes = notice.kind in (KIND_PREFIX_QUERY, KIND_PREFIX_ANSWER)
-        queries = self._queries if is_about_prefixes else self._providers
-        queries.handle_notice(notice, now)
+        """Handle a prefix answer, or a query or an answer about providers. Raises ProtocolError if it is malformed."""
+        if notice.kind != KIND_PREFIX_ANSWER:
+            self._providers.handle_notice(notice, now)
+            return
+        answer = Answer.decode(notice.content)
+        # Subtract the round trip to the informant, because the slow link may be the informant's own.
+        self._handle_answer(
+            answer, max(0.0, answer.round_trip - self._connections.table.round_trip(notice.uuid))
+        )
 
     def expect_only_subscribers(self, topics: Iterable[str]) -> None:
         """Stop waiting for members that subscribe neither to these topics, nor to any that this node has published."""
@@ -133,15 +128,24 @@ class MissingMembers:
         """Stop asking."""
         self._timer.cancel()
 
-    def _fingerprints(self) -> list[int]:
+    def _expected(self) -> list[int]:
         """Return the fingerprints of the missing members: those of a census first, then those that a server listed."""
         named = self._census.missing(self._connections.table.peers)
         listed = set(map(fingerprint, self._connections.arrivals.expected()))
         return sorted(named) + sorted(listed - named)
 
-    def unanswered(self) -> set[int]:
+    def fingerprints(self) -> set[int]:
         """Return the fingerprints of all listed members that have never answered."""
-        return self._unmet.union(self._fingerprints())
+        return self._absent.fingerprints.union(self._expected())
+
+    def includes(self, uuid: UUID) -> bool:
+        """Return whether a node is listed and has never answered, or has answered but is no peer yet."""
+        return uuid in self._connections.table.records or fingerprint(uuid) in self.fingerprints()
+
+    def overdue(self) -> list[UUID]:
+        """Return the announced nodes that have lately run out of time, and are not known to be unreachable."""
+        self._connections.arrivals.mark_overdue()
+        return self._absent.overdue()
 
     def has_unnamed(self) -> bool:
         """Return whether members are missing that no census has had room to name."""
@@ -156,18 +160,17 @@ class MissingMembers:
         # Ask one further peer, because the informants may be too new to have met the missing members.
         self._turn += 1
         for uuid in dict.fromkeys([*self._informants(), peers[self._turn % len(peers)]]):
-            self._queries.ask(uuid, members[:MAX_QUERIED], now)
+            self._query(uuid, members[:MAX_QUERIED], now)
+
+    def _query(self, informant: UUID, members: Collection[int], now: float) -> None:
+        announcer = self._connections.announcer
+        announcer.send(informant, KIND_PREFIX_QUERY, encode_query(members), now)
+        announcer.transmit()
 
     def close_census(self) -> None:
         """Release the census, and remember the listed members that never answered."""
-        self._unmet |= self._census.missing(self._connections.table.peers)
+        self._absent.fingerprints |= self._census.missing(self._connections.table.peers)
         self._census.close()
-
-    def entered(self, uuid: UUID) -> None:
-        """Handle a new peer."""
-        self._unmet.discard(fingerprint(uuid))
-        self.unneeded.pop(uuid, None)
-        self._census.entered(uuid)
 
     async def find_recipients(self, service: str, tags: Sequence[str]) -> tuple[dict[UUID, str], int]:
         """Ask which missing members a call to all providers would go to.
@@ -182,7 +185,7 @@ class MissingMembers:
         listed = self._census.missing(peers)
         unnamed = self._census.count_missing(peers) - len(listed)
         members = sorted(
-            listed | self._unmet | set(map(fingerprint, arrivals.expected() + arrivals.overdue()))
+            listed | self._absent.fingerprints | set(map(fingerprint, arrivals.expected() + self.overdue()))
         )
         informants = self._informants()
         if not (members and informants):
@@ -198,30 +201,41 @@ class MissingMembers:
             if listing is None:
                 unanswered.add(member)
             elif listing.standing is Standing.UNLISTED:
-                self._unmet.discard(member)
+                self._absent.fingerprints.discard(member)
             elif listing.standing is Standing.RECIPIENT and (trust is None or trust.may_admit(listing.uuid)):
                 recipients[listing.uuid] = listing.name or listing.uuid.hex
         if not self._is_new():
             # Forget the members that no informant has answered about, or they would delay every call for good.
-            self._unmet -= unanswered
+            self._absent.fingerprints -= unanswered
         return recipients, unnamed + len(unanswered & self._census.missing(peers))
 
-    def count_possible_holders(self) -> int:
-        """Return how many members of the census have never answered, without those that have never published."""
+    def count(self, ignored: set[int]) -> int:
+        """Return how many members of the census have never answered this new node, except for some fingerprints."""
         if not self._is_new():
             return 0
         peers = self._connections.table.peers
         named = self._census.missing(peers)
         unnamed = self._census.count_missing(peers) - len(named)
-        return unnamed + len((named | self._unmet) - self._silent)
+        return unnamed + len((named | self._absent.fingerprints) - ignored)
 
-    async def check_unmet(self) -> None:
-        """Forget the missing members that have exited, and wait for the others until the deadline for neighbours."""
-        while self._is_new() and self._unmet - self._silent:
+    async def review(self, need: Need) -> None:
+        """Forget the listed members that have exited, and wait for needed ones until the deadline for neighbours."""
+
+        def remain() -> bool:
+            unneeded = (fingerprint(member.uuid) for member in self._absent.members() if not need(member))
+            return self._is_new() and bool(self._absent.fingerprints.difference(unneeded))
+
+        while remain():
             await self.find_recipients("", ())
-            if not self._unmet - self._silent or self._deadlines.now() >= self._deadlines.neighbours():
+            if not remain() or self._deadlines.now() >= self._deadlines.neighbours():
                 return
-            await asyncio.sleep(self._interval)
+            await wait_event(self._absent.changed, self._interval)
+
+    def ask_for_holders(self) -> None:
+        """Ask about the listed members, or in place of a census about the neighbours that may be keepers."""
+        now = self._deadlines.now()
+        self._ask(now)
+        self._ask_for_keepers(now)
 
     def _ask_for_keepers(self, now: float) -> None:
         """Ask once for the neighbours that may be keepers, if the peers are too new to send a census."""
@@ -230,38 +244,18 @@ class MissingMembers:
             return
         for uuid in self._informants():
             self._has_asked_for_keepers = True
-            self._queries.ask(uuid, (), now)
+            self._query(uuid, (), now)
 
     def _is_new(self) -> bool:
-        return self._deadlines.now() <= self._deadlines.started_at + _SHORT_PROGRAM
+        return self._deadlines.now() <= self._deadlines.started_at + SHORT_PROGRAM
 
-    def ask_and_check_evasive(self) -> bool:
-        """Ask about the missing members; return whether there are some, and others have found them all evasive."""
-        self._ask(self._deadlines.now())
-        self._ask_for_keepers(self._deadlines.now())
-        if not self._census.senders or self.has_unnamed():
-            return False  # Some of the missing members are not even known by fingerprint.
-        if self._connections.announcer.being_verified():
-            return False  # A node is about to enter.
-        missing = self._fingerprints()
-        return bool(missing) and self._evasive.issuperset(missing)
-
-    def have_never_published(self) -> bool:
-        """Return whether none of the missing members can have values."""
-        return self._silent.issuperset(self._fingerprints())
-
-    def may_include(self, uuid: UUID) -> bool:
-        """Return whether a node may be among the listed members that have never answered."""
-        return self.has_unnamed() or fingerprint(uuid) in self.unanswered()
-
-    def has_unverified(self) -> bool:
+    def has_unverified(self, ignored: Collection[UUID]) -> bool:
         """Return whether a node that may be needed has announced itself, but has not answered.
 
         One that drops all inbound packets looks like one on a slow path, so only its announcement can rule it out.
         """
-        excused = self.excused()
         unverified = self._connections.announcer.unverified()
-        return any(uuid not in excused and self._is_needed(challenge) for uuid, challenge in unverified)
+        return any(uuid not in ignored and self._is_needed(challenge) for uuid, challenge in unverified)
 
     def _is_needed(self, challenge: Challenge) -> bool:
         claim = challenge.claim
@@ -284,7 +278,7 @@ class MissingMembers:
         if now < self._deadlines.neighbours():
             self.are_required = True
             return
-        if now >= self._deadlines.started_at + _SHORT_PROGRAM:
+        if now >= self._deadlines.started_at + SHORT_PROGRAM:
             return
         # The census is old, so ask for a new one. Its members may have left since, or may subscribe only to other
         # topics.
@@ -296,7 +290,7 @@ class MissingMembers:
 
     def refresh(self, now: float) -> None:
         """Request a new census, because a missing member may have left, or a new peer may have one by now."""
-        if self._census.wants_only_subscribers or self._queries.has_pins:
+        if self._census.wants_only_subscribers or self._has_pins:
             self._ask(now)
         # Repeat a publisher's first request sooner, because its first census may be absent, or may still list the
         # members that subscribe to nothing.
@@ -314,13 +308,13 @@ class MissingMembers:
         """Ask what a few missing members subscribe to, and whether they are evasive."""
         if now < max(self._deadlines.started_at + _FIRST_QUERY, self._asked_at + self._interval):
             return
-        missing = self._fingerprints()
+        missing = self._expected()
         is_overdue = self._census.wants_only_subscribers and now >= self._deadlines.started_at + _BULK_QUERY
-        is_worth_asking = len(missing) <= MAX_QUERIED or is_overdue or self._queries.has_pins
+        is_worth_asking = len(missing) <= MAX_QUERIED or is_overdue or self._has_pins
         if missing and is_worth_asking:
             self._asked_at = now
             for uuid in self._informants():
-                self._queries.ask(uuid, missing[:MAX_QUERIED], now)
+                self._query(uuid, missing[:MAX_QUERIED], now)
 
     @property
     def _interval(self) -> float:
@@ -333,7 +327,8 @@ class MissingMembers:
         present = filter(self._connections.announcer.is_present, members)
         return list(islice(present, _FANOUT))
 
-    def _handle_answer(self, uuid: UUID, header: str, state: MemberState, round_trip: float) -> None:
+    def _handle_answer(self, answer: Answer, round_trip: float) -> None:
+        uuid, header, state, _ = answer
         has_asked = self._asked_at > -inf or self._has_asked_for_keepers
         if not has_asked or uuid in self._connections.table:
             return
@@ -342,13 +337,17 @@ class MissingMembers:
             self._rule_out(uuid)
             return
         if self._has_asked_for_keepers and not self._census.has_arrived:
-            self._unmet.add(fingerprint(uuid))
-        if MemberState.SILENT in state:
-            self._silent.add(fingerprint(uuid))
-        else:
-            self._silent.discard(fingerprint(uuid))
+            self._absent.fingerprints.add(fingerprint(uuid))
+        member = self._absent.listed(uuid)
+        if member.state is State.LISTED:
+            member.advertisement = replace(
+                member.advertisement,
+                headers={HEADER_PREFIXES: header},
+                is_silent=MemberState.SILENT in state,
+                has_no_subscriptions=MemberState.NO_SUBSCRIPTIONS in state,
+            )
         if MemberState.EVASIVE in state:
-            self._evasive.add(fingerprint(uuid))
+            member.is_evasive = True
             self._on_change()
         if not self._census.wants_only_subscribers:
             return
@@ -357,7 +356,7 @@ class MissingMembers:
             # Only an evasive member is given up. A running one is still waited for, because its newest subscription may
             # not have reached the informant.
             if MemberState.EVASIVE in state:
-                self.unneeded[uuid] = None
+                member.is_ruled_out = True
                 self._connections.arrivals.resolve(uuid)
         elif MemberState.EVASIVE not in state:
             self._deadlines.allow_for_member(round_trip)
@@ -367,6 +366,17 @@ class MissingMembers:
         """Return whether a member with these prefixes may want one of this node's topics."""
         topics = self.own_topics()
         return topics is None or may_match(header, topics)
+
+    def topics_since(self, since: float) -> Collection[str]:
+        """Like `own_topics`, but leave out the topics that have had no message or deletion since a loop time."""
+        if not self._connections.is_open:
+            return self._planned_topics
+        published = self._connections.topics.publication.batcher
+        published.log.flush()
+        timestamp = published.now() - 1e9 * (self._connections.clock() - since)
+        topics = published.topics.values()
+        recent = (topic.name for topic in topics if max(topic.last_time, topic.last_unkept_time) > timestamp)
+        return self._planned_topics.union(recent)
 
     def own_topics(self) -> Collection[str] | None:
         """Return the topics that this node has published or is about to; None if not all are known any more."""

@@ -1,0 +1,112 @@
+"""What `test_matrix.py` does not show: for how long a lost member is named, and who may learn of an absent one."""
+
+import asyncio
+
+import pytest
+
+import covey
+from covey.mesh.members.topic_host import NodeTopicHost
+from tests.mesh.key_helpers import CertificateAuthority
+from tests.simulation import simulated
+
+pytestmark = pytest.mark.integration
+
+
+async def start_keeper(host, path):
+    keeper = await host.start_node("keeper")
+    await keeper.enter(keeper.call(keeper.node.keeper, "house/", path))
+    return keeper
+
+
+async def start_subscriber(host, **options):
+    """Return a member, and the list that gets the values of its subscription."""
+    values = []
+    member = await host.start_node("monitor", **options)
+    subscription = await member.enter(member.call(member.node.subscribe, "jobs/"))
+    member.call(subscription.on_message, lambda message: values.append(message.value))
+    return member, values
+
+
+async def read_anew(host, topic):
+    reader = await host.start_node("reader")
+    try:
+        return await reader.run(reader.node.current(topic))
+    finally:
+        await reader.exit()
+
+
+@pytest.mark.parametrize("announces_holdings", [True, False])
+@simulated
+async def test_a_lost_keeper_fails_reads_for_half_a_minute(world, tmp_path, monkeypatch, announces_holdings):
+    if not announces_holdings:
+        monkeypatch.setattr(
+            NodeTopicHost, "_announce_holdings", lambda host: host._connections.announce(is_silent=False)
+        )
+    lan = world.link()
+    third = await world.host("third", lan).start_node()
+    keeper = await start_keeper(world.host("keeper", lan), tmp_path / "house.db")
+    await asyncio.sleep(10)
+    keeper.host.unplug()
+    await asyncio.sleep(10)
+    with pytest.raises(covey.IncompleteResult, match="the keeper 'keeper' has died or is cut off"):
+        await read_anew(third.host, "house/level")
+    if announces_holdings:
+        assert await read_anew(third.host, "garden/level") is None
+    await asyncio.sleep(25)
+    assert await read_anew(third.host, "house/level") is None
+
+
+@pytest.mark.parametrize("end", ["exit", "kill"])
+@simulated
+async def test_a_keeper_that_has_certainly_ended_fails_no_later_read(world, tmp_path, caplog, end):
+    lan = world.link()
+    third = await world.host("third", lan).start_node()
+    keeper = await start_keeper(world.host("keeper", lan), tmp_path / "house.db")
+    await asyncio.sleep(10)
+    await keeper.exit() if end == "exit" else keeper.kill()
+    await asyncio.sleep(5)
+    assert await read_anew(third.host, "house/level") is None
+    assert await third.run(third.node.current("house/level")) is None
+    assert "'keeper'" not in caplog.text
+
+
+@pytest.mark.parametrize("case", ["misses a message", "has all messages", "has rebooted"])
+@simulated
+async def test_a_lost_subscriber_is_named_only_if_it_misses_a_message(world, caplog, case):
+    lan = world.link()
+    monitor, _ = await start_subscriber(world.host("monitor", lan))
+    job = await world.host("job", lan).start_node()
+    await job.run(job.node.publish("jobs/done", 1))
+    await asyncio.sleep(10)
+    monitor.host.unplug()
+    await asyncio.sleep(8)
+    if case == "has rebooted":
+        monitor.kill()
+        monitor.host.plug()
+        await start_subscriber(monitor.host)
+        await asyncio.sleep(2)
+    if case != "has all messages":
+        await job.run(job.node.publish("jobs/done", 2))
+    for _ in range(2):
+        await job.run(job.node.flush())
+    assert caplog.text.count("'monitor' has died or is cut off") == (case == "misses a message")
+
+
+@pytest.mark.parametrize("is_valid", [True, False])
+@simulated
+async def test_with_an_authority_a_stand_in_answers_only_a_valid_certificate(world, tmp_path, is_valid):
+    authority = CertificateAuthority(tmp_path)
+    lan = world.link()
+    monitor, _ = await start_subscriber(world.host("monitor", lan), trust=authority.member("monitor"))
+    caller = await world.host("caller", world.link()).start_node(
+        trust=authority.member("caller", seconds=3600 if is_valid else 5)
+    )
+    await asyncio.sleep(10)
+    calling, answering = (member.node._running.connections.announcer for member in (caller, monitor))
+    call = calling.roll_calls.call(b"12345678", calling.advertisement)
+    assert calling.roll_calls.token_in(call, calling.advertisement) is None
+    for damaged in (call[:10], call[:40], call[:-1], call[:4] + bytes(len(call) - 4)):
+        assert answering.roll_calls.token_in(damaged, answering.advertisement) is None
+    token = answering.roll_calls.token_in(call, answering.advertisement)
+    answer = monitor.call(answering.roll_calls.answer, token, answering.advertisement, 1.0)
+    assert (answer is not None) == is_valid
