@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+SEGMENT = 8192
+"""Blocks in a *segment*. A set that is kept in segments costs the same to change, however large the transfer is."""
 _STEP = 2048
 _STEP_MASK = (1 << _STEP) - 1
 
@@ -32,6 +34,21 @@ def numbers_in(blocks: int) -> Iterator[int]:
             part &= part - 1
         base += _STEP
         blocks >>= _STEP
+
+
+def segments_of(blocks: int) -> dict[int, int]:
+    """Return the segments of a set that are not empty, in order. Each counts from its first block, which is its key."""
+    bits = blocks.to_bytes(blocks.bit_length() // 8 + 1, "little")
+    size = SEGMENT // 8
+    parts = ((8 * start, bits[start : start + size]) for start in range(0, len(bits), size))
+    return {first: segment for first, part in parts if (segment := int.from_bytes(part, "little"))}
+
+
+def joined(segments: Mapping[int, int]) -> int:
+    """Reverse `segments_of`."""
+    firsts = range(0, max(segments, default=0) + 1, SEGMENT)
+    parts = (segments.get(first, 0).to_bytes(SEGMENT // 8, "little") for first in firsts)
+    return int.from_bytes(b"".join(parts), "little")
 
 
 def in_one_and_in_several(sets: Iterable[int]) -> tuple[int, int]:

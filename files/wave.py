@@ -19,7 +19,7 @@ from covey.mesh.internal import (
 from covey.util.logs import get_logger
 from covey.util.timers import wait_event
 
-from .block_sets import in_one_and_in_several, numbers_in, set_of
+from .block_sets import in_one_and_in_several, joined, numbers_in, set_of
 from .scheduler import MAX_SILENCE, Receiver, Scheduler
 from .wire import Order, Phase
 
@@ -167,7 +167,7 @@ class Wave:
         lacks = []
         for member in self._invited:
             member.is_in_wave = True
-            lacks.append(manifest.all_blocks & ~member.have)
+            lacks.append(joined(member.missing))
         self._scheduler.is_sender_free = False
         _, unsent = in_one_and_in_several(lacks)
         last_wait_ends = 0.0

@@ -6,6 +6,7 @@ from uuid import UUID
 import pytest
 
 from covey.errors import TransferError
+from covey.files.block_sets import SEGMENT, joined, set_of
 from covey.files.manifest import BLOCK_SIZE, Entry, Kind, Manifest
 from covey.files.scheduler import SLOTS, Receiver, Scheduler
 from covey.files.wire import Phase, Report
@@ -19,33 +20,54 @@ def manifest_of(blocks):
     return Manifest([Entry(b"", Kind.FILE, size=blocks * BLOCK_SIZE, content=b"h" * 32 * blocks)])
 
 
-def simulate(count, *, rate=10, relay_speed=1.0, slow_port=1.0, stops_at=None, wifi=False):
-    """Return the time in copies until all but the last machine are complete, and the copies that each has sent.
+def port_share(job, jobs, limits, port):
+    """Return what a job gets of its receiver's port, which is shared evenly as far as each job's source allows."""
+    for position, limit in enumerate(sorted(limits[one.source] for one in jobs)):
+        even = port / (len(jobs) - position)
+        if limit >= even:
+            return min(even, limits[job.source])
+        port -= limit
+    return limits[job.source]
+
+
+def simulate(
+    count, *, rate=10, relay_speed=1.0, slow_port=1.0, stops_at=None, wifi=False, uplinks=(), complete=0
+):
+    """Return the time in copies until the machines without trouble are complete, and the copies that each has sent.
 
     A machine can send, and receive, `rate` blocks per second. Receivers pass blocks on `relay_speed` times as fast.
+    `uplinks` has factors for what the sender and the first receivers can send. The first `complete` lack nothing.
     """
     scheduler = Scheduler(SENDER, manifest_of(BLOCKS))
     receivers = [Receiver(UUID(int=number + 1), 0) for number in range(count)]
     scheduler.receivers = {one.uuid: one for one in receivers}
     odd = receivers[-1]
+    healthy = receivers if slow_port == 1 and stops_at is None else receivers[:-1]
+    uplinks = {UUID(int=number): factor for number, factor in enumerate(uplinks)}
+    for number, receiver in enumerate(receivers):
+        have = b"\xff" * BLOCKS if number < complete else b""
+        scheduler.handle_report(receiver, Report(Phase.RECEIVING, have=have), 0)
     flows = {}
     sent = Counter()
     for step in range(100_000):
         now = step * STEP
-        if all(one.have == scheduler.manifest.all_blocks for one in receivers[:-1]):
+        if not any(one.missing for one in healthy):
             return now * rate / BLOCKS, {uuid: blocks / BLOCKS for uuid, blocks in sent.items()}
         stopped = odd.uuid if stops_at is not None and now > stops_at else None
-        moving = [(one, job) for one, job in flows.values() if stopped not in (one.uuid, job.source)]
+        moving = [
+            (one, job) for one, job in flows.values() if one.missing and stopped not in (one.uuid, job.source)
+        ]
         uploads = Counter(job.source for _, job in moving)
-        downloads = Counter(one for one, _ in moving)
+        limits = {source: uplinks.get(source, 1) / jobs for source, jobs in uploads.items()}
         for receiver in receivers:
             receiver.is_on_wifi = wifi
             if receiver.uuid == stopped:
                 continue
-            report = Report(Phase.RECEIVING)
-            for _, job in filter(lambda flow: flow[0] is receiver, moving):
+            report = Report(Phase.RECEIVING, needed=receiver.missing_count * BLOCK_SIZE)
+            jobs = [job for one, job in moving if one is receiver]
+            for job in jobs:
                 port = slow_port if receiver is odd else 1
-                share = STEP * rate * min(1 / uploads[job.source], port / downloads[receiver])
+                share = STEP * rate * port_share(job, jobs, limits, port)
                 if job.source != SENDER:
                     share *= relay_speed
                 sent[job.source] += share
@@ -73,6 +95,7 @@ def simulate(count, *, rate=10, relay_speed=1.0, slow_port=1.0, stops_at=None, w
 )
 def test_receivers_pass_blocks_on_in_little_more_than_the_time_of_one_copy(count, trouble):
     copies, sent = simulate(count, **trouble)
+    print('RESULT', round(copies, 2), round(sent.get(SENDER, 0), 2))
     assert copies < 1.3
     assert sent[SENDER] < 1.15
 
@@ -89,6 +112,48 @@ def test_the_sender_supplies_each_block_once_although_the_receivers_have_faster_
     copies, sent = simulate(count, relay_speed=relay_speed)
     assert copies < 1.3
     assert sent[SENDER] < 1.15
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("count", "complete", "uplinks", "most_copies", "most_sent"),
+    [
+        pytest.param(2, 1, (1, 0.1), 1.2, 1.1, id="a slow machine is complete"),
+        pytest.param(2, 1, (1, 0.25), 1.2, 1.1, id="a rather slow machine is complete"),
+        pytest.param(2, 1, (1, 1), 1.2, 0.1, id="an equal machine is complete"),
+        pytest.param(2, 1, (0.01, 1), 1.2, 0.03, id="the sender is slow"),
+        pytest.param(3, 2, (0.01, 0.05, 1), 1.3, 0.03, id="only one of three sources is fast"),
+        pytest.param(3, 0, (10, *[0.1] * 3), 1.2, 3.3, id="all uplinks are slow"),
+        pytest.param(8, 0, (10, *[0.1] * 8), 1.3, 8.5, id="many uplinks are slow"),
+        pytest.param(5, 0, (1, 0.1), 1.4, 1.4, id="one uplink is slow"),
+        pytest.param(20, 0, (1, *[0.1] * 20), 8, 8, id="slow uplinks together are faster than the sender"),
+    ],
+)
+def test_sources_are_chosen_by_their_pace(count, complete, uplinks, most_copies, most_sent):
+    copies, sent = simulate(count, complete=complete, uplinks=uplinks)
+    print("RESULT", round(copies, 2), round(sent.get(SENDER, 0), 2))
+    assert copies < most_copies
+    assert sent.get(SENDER, 0) < most_sent
+
+
+def test_a_machine_gets_the_few_blocks_that_it_lacks_from_all_over_a_large_source():
+    blocks = 10 * SEGMENT + 1
+    lacking = list(range(0, blocks, SEGMENT // 2))
+    scheduler = Scheduler(SENDER, manifest_of(blocks))
+    receiver = scheduler.receivers[UUID(int=1)] = Receiver(UUID(int=1), 0)
+    have = (scheduler.manifest.all_blocks ^ set_of(lacking)).to_bytes(blocks, "little")
+    scheduler.handle_report(receiver, Report(Phase.RECEIVING, have=have), 0)
+    assert joined(receiver.missing) == set_of(lacking)
+    fetched = []
+    for _ in lacking:
+        scheduler.plan(0)
+        while receiver.orders:
+            job = receiver.orders.popleft().start
+            gained = [number for batch in job.batches for number in batch]
+            scheduler.handle_report(receiver, Report(Phase.RECEIVING, gained=gained, ended=[job.number]), 0)
+            fetched += gained
+    assert fetched == lacking
+    assert not scheduler.lacks_blocks(receiver)
 
 
 def test_the_first_jobs_are_not_repeated_although_they_take_long():

@@ -24,8 +24,9 @@ async def test_each_block_is_published_once_and_a_machine_in_trouble_is_left_to_
     scheduler.receivers = {one.uuid: one for one in receivers}
     odd = receivers[-1]
     for receiver in receivers:
-        receiver.have = 0 if receiver is odd else 1 << BLOCKS
-        scheduler.handle_report(receiver, Report(Phase.RECEIVING, needed=10**9), time.monotonic() + 1000)
+        have = b"" if receiver is odd else (1 << BLOCKS).to_bytes(2, "little")
+        report = Report(Phase.RECEIVING, have=have, needed=10**9)
+        scheduler.handle_report(receiver, report, time.monotonic() + 1000)
     reached = {one.uuid for one in receivers if one is not odd or trouble != "is not reached"}
     published = []
 
