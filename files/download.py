@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,7 +27,7 @@ from covey.util.unexpected import run_until_one_ends
 from . import wire
 from .block_sets import set_of
 from .calls import open_stream
-from .manifest import Manifest, check_encoded_size, check_name
+from .manifest import BLOCK_SIZE, Manifest, check_encoded_size, check_name
 from .staging import DamagedBlock
 from .store import Store
 from .trees import describe
@@ -136,7 +136,9 @@ class Download:
         check_encoded_size(self._offer.manifest_size)
         encoded = bytearray()
         # A part may take long on a slow link. No lock is taken yet, and the sender ends the call if it gives up.
-        async with open_stream(self._node, self._channels.manifest, self._sender) as parts:
+        async with open_stream(
+            self._node, self._channels.manifest, self._sender, wire.KNOWS_EXCLUDE
+        ) as parts:
             async for part in parts:
                 encoded += part
                 if len(encoded) > self._offer.manifest_size:
@@ -221,11 +223,12 @@ class Download:
         """Run a job. Only the sender's failures matter, because it finds another source for what a receiver lacks."""
         is_from_sender = job.source == self._sender.uuid
         service = self._channels.fetch if is_from_sender else wire.relay_service(self._inbox)
-        request = wire.encode(Fetch(self._offer.transfer, job.batches))
+        part_size = self._offer.part_size if is_from_sender else 0
+        request = wire.encode(Fetch(self._offer.transfer, job.batches, takes_parts=bool(part_size)))
         batches = iter(job.batches)
         try:
             async with open_stream(self._node, service, job.source, request) as answers:
-                async for data in answers:
+                async for data in _joined(answers, part_size) if part_size else answers:
                     await self._write(store, next(batches, []), data)
         except NoRoute, CallFailed, InvalidValue, DamagedBlock:
             if is_from_sender:
@@ -306,3 +309,15 @@ class Download:
     async def wait_for_news(self) -> None:
         """Wait until the next report is due."""
         await wait_event(self._is_report_due, wire.REPORT_INTERVAL)
+
+
+async def _joined(parts: AsyncIterator[bytes], part_size: int) -> AsyncIterator[bytes]:
+    """Yield the batches of an answer that comes in parts."""
+    batch = bytearray()
+    async for part in parts:
+        batch += part
+        if len(batch) > BLOCK_SIZE:
+            raise TransferError("the sender has sent too large a batch")
+        if len(part) < part_size:
+            yield bytes(batch)
+            batch.clear()

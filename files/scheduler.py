@@ -177,7 +177,9 @@ class _Supply:
         slowest: the pace that the slowest job of each source has reached.
     """
 
-    def __init__(self, responsive: list[Receiver], is_overdue: Callable[[_RunningJob], bool], now: float) -> None:
+    def __init__(
+        self, responsive: list[Receiver], is_overdue: Callable[[_RunningJob], bool], now: float
+    ) -> None:
         self.load = Counter[UUID]()
         # On Wi-Fi, a block that is passed on would cross the air twice.
         relays = [one for one in responsive if not one.is_on_wifi]

@@ -1,76 +1,43 @@
-"""`send_files`: calls every receiver, and serves the manifest, the orders and the blocks."""
+"""`send_files`: checks its arguments, and runs one transfer, or further ones for the machines that appear later."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Final, Literal
-from uuid import UUID, uuid4
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Final, NoReturn
+from uuid import uuid4
 
 from msgspec.structs import replace
 
-from covey.errors import (
-    CallFailed,
-    InvalidValue,
-    NoRoute,
-    OptionError,
-    ProviderGone,
-    ServiceError,
-    TransferError,
-)
-from covey.mesh.headers import HEADER_HOST
-from covey.mesh.internal import check_may_call, recipients_of, unheard_providers
+from covey.errors import OptionError, ResourceError, TransferError
+from covey.mesh.internal import check_may_call
+from covey.mesh.peer import Liveness
 from covey.mesh.services.tags import checked_tags
+from covey.system.threads import run_in_thread
 from covey.util.durations import check_duration
-from covey.util.marks import asynchronous, built_in
-from covey.util.timers import wait_event
-from covey.util.unexpected import run_until_one_ends
-from covey.util.values import Value
+from covey.util.logs import get_logger
+from covey.util.marks import asynchronous
 
 from . import wire
-from .calls import check_caller, machine_name, open_stream, request_of, without_command
-from .manifest import BLOCK_SIZE, check_name
-from .roster import Machine, Roster, SendResult
-from .scheduler import Receiver, Scheduler
+from .bandwidth import Bandwidth, checked_limit
+from .exclusions import encoded_patterns
+from .finder import Finder
+from .follow_ups import FollowUps
+from .manifest import check_name
+from .roster import MAX_COUNT, Roster, SendResult
 from .source import Source
-from .trees import describe
-from .wave import Wave
-from .wire import DEFAULT_INBOX, DEFAULT_WAIT, Channels, Fetch, Offer, Order, Phase, Report, Verdict
-from .worker import Worker
+from .transfer import Progress, Transfer
+from .wire import DEFAULT_INBOX, DEFAULT_WAIT, Channels, Offer, Verdict
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
-    from covey.mesh.services.server import Call
 
-MAX_COUNT: Final = 10_000
-_TICK: Final = 0.05
-_MAX_TICK: Final = 0.5
-"""A longer tick means that the sender itself was stopped or busy, which must not count against the receivers."""
-_MIN_DISCOVERY_TIME: Final = 5.0
-"""Seconds for which an incomplete discovery delays the end, however short the wait."""
-_RETRY_DELAY: Final = 0.5
-_MAX_FRUITLESS_CALLS: Final = 10
-"""Calls in a row that a receiver may end by losing the sender, without having gained a block."""
-
-
-class Progress(Value):
-    """How far a transfer has come.
-
-    Attributes:
-        done, total: the bytes that have been hashed, or that the slowest machine has received.
-        working: the machines that have no result yet.
-        missing: the machines that are expected but have not been found.
-    """
-
-    phase: Literal["hashing", "waiting", "checking", "sending", "storing"]
-    done: int = 0
-    total: int = 0
-    working: int = 0
-    missing: int = 0
+_log = get_logger(__name__)
+_KEEP_INTERVAL: Final = 0.5
+"""Seconds between two looks for new machines."""
 
 
 @asynchronous
@@ -88,6 +55,9 @@ async def send_files(
     force: bool = False,
     dry_run: bool = False,
     follow_links: bool = False,
+    exclude: str | Iterable[str] = (),
+    keep: bool = False,
+    bwlimit: float | str | None = None,
 ) -> list[SendResult]:
     """Put a file or a folder on every machine that has the inbox open, and return a result for each.
 
@@ -100,15 +70,19 @@ async def send_files(
         to: send only to the machines of these names, and expect each of them.
         tags: send only to the machines that have all of these tags.
         count: expect at least this many machines.
-        wait: seconds to wait for a machine that is missing, lost or stopped, or whose disk hangs.
+        wait: seconds to wait for a machine that is missing, lost or stopped, gets no data, or whose disk hangs.
         name: the name in the inbox; defaults to the last part of `path`.
         inbox: the name that the receivers have given their inbox.
         delete: remove the files that the source lacks.
-        force: replace files that covey did not write, or that were changed on the receiver.
+        force: replace files that covey did not write or that were changed on the receiver, apply the source's modes,
+            and read all files again.
         dry_run: change nothing, and list in each result what would change.
         follow_links: send what symbolic links point to, instead of the links.
+        exclude: patterns of `.gitignore` for paths that are not read, sent, deleted or in conflict.
+        keep: never return, but serve each machine that appears later too. The results are logged.
+        bwlimit: the most that this node sends each second, in bytes, or as text such as `"50MB"` or `"400Mbit"`.
 
-    Cancel: each machine has its old version or the new one, and the next call continues.
+    Cancel: the next call continues.
 
     Raises:
         TransferError: the source cannot be sent, or has changed while it was hashed.
@@ -129,15 +103,15 @@ async def send_files(
         force=force,
         dry_run=dry_run,
         follow_links=follow_links,
+        exclude=exclude,
+        keep=keep,
+        bwlimit=bwlimit,
     )
-    return await sending.run()
+    return await sending.run(_log_result if keep else lambda _result: None)
 
 
 class Sending:
-    """One transfer on the sender. The arguments and errors are those of `send_files`."""
-
-    _scheduler: Scheduler
-    _wave: Wave
+    """One run of `send_files`, with its arguments and errors."""
 
     def __init__(
         self,
@@ -154,6 +128,9 @@ class Sending:
         force: bool,
         dry_run: bool,
         follow_links: bool,
+        exclude: str | Iterable[str],
+        keep: bool,
+        bwlimit: float | str | None,
     ) -> None:
         check_duration("wait", wait, at_least=0, is_required=True)
         if not 1 <= count <= MAX_COUNT:
@@ -163,248 +140,94 @@ class Sending:
         self._node = node
         self._path = path
         self._name = name
-        self._service = wire.inbox_service(wire.checked_inbox(inbox))
-        self._tags = checked_tags(tags)
-        self._source = Source(path, follow_links=follow_links)
-        self._roster = Roster({to} if isinstance(to, str) else set(to), count, wait)
-        self._offer = Offer(uuid4().hex, b"", 0, delete, force, dry_run)
-        self._channels = Channels.of(inbox, self._offer.transfer)
-        self._encoded_manifest = b""
-        self._calls: dict[UUID, asyncio.Task[None]] = {}
-        self._has_order: dict[UUID, asyncio.Event] = {}
-        self._is_discovered = False
-        self._needs_plan = asyncio.Event()
+        self._inbox = wire.checked_inbox(inbox)
+        self._finder = Finder(node, wire.inbox_service(inbox), checked_tags(tags))
+        self._names = {to} if isinstance(to, str) else set(to)
+        self._keeps = keep
+        self._bandwidth = Bandwidth(checked_limit(bwlimit))
+        patterns = encoded_patterns(exclude)
+        self._offer = Offer("", b"", 0, delete, force, dry_run, patterns, self._bandwidth.part_size)
+        self._new_source = partial(Source, path, follow_links=follow_links, exclude=patterns, reads_all=force)
+        # A sender that stays may well start before its first machine.
+        self._roster = Roster(self._names, 0 if keep and count == 1 else count, wait)
+        self._transfer: Transfer | None = None
 
-    async def run(self) -> list[SendResult]:
-        """Send, and return the results."""
-        check_may_call(self._node, self._service)
-        async with AsyncExitStack() as stack:
-            self._worker = Worker("covey sending")
-            stack.callback(self._worker.close)
-            for service, handler in (
-                (self._channels.manifest, self._serve_manifest),
-                (self._channels.orders, self._serve_orders),
-                (self._channels.fetch, self._serve_blocks),
-            ):
-                await stack.enter_async_context(self._node.serve(service, handler, limit=MAX_COUNT, drain=0))
-            stack.push_async_callback(self._end_calls)
-            await run_until_one_ends(self._discover(), self._send())
+    async def run(self, on_result: Callable[[SendResult], None]) -> list[SendResult]:
+        """Send, pass each result on as it comes, and return them all."""
+        check_may_call(self._node, self._finder.service)
+        name = await run_in_thread(self._stored_name, "covey worker")
+        self._offer = replace(self._offer, name=name)
+        check_name(name)
+        await self._send(on_result)
+        for result in self._roster.absent():
+            on_result(result)
+        if self._keeps:
+            await self._keep(on_result)
         return self._roster.results()
 
-    def progress(self) -> Progress:
-        """Return the state of the transfer."""
-        if not self._encoded_manifest:
-            return Progress("hashing", self._source.hashed, self._source.size)
-        working = [uuid for uuid, machine in self._roster.machines.items() if machine.result is None]
-        receivers = [self._scheduler.receivers.get(uuid) for uuid in working]
-        reports = [one.report for one in receivers if one is not None and one.heard_at is not None]
-        counts = {"working": len(working), "missing": len(self._roster.missing())}
-        phases = {report.phase for report in reports}
-        if Phase.RECEIVING in phases:
-            slowest = max(reports, key=lambda report: report.needed - report.received)
-            return Progress("sending", slowest.received, slowest.needed, **counts)
-        if Phase.CHECKING in phases:
-            return Progress("checking", **counts)
-        return Progress("storing" if Phase.STORING in phases else "waiting", **counts)
+    def progress(self) -> Progress | None:
+        """Return the state of the transfer; None while there is none."""
+        return None if self._transfer is None else self._transfer.progress()
 
-    async def _send(self) -> None:
-        await self._worker.run(self._scan)
-        self._scheduler = Scheduler(self._node.uuid, self._source.manifest)
-        self._wave = Wave(self._node, self._channels.wave, self._scheduler, self._read)
-        self._encoded_manifest = await self._worker.run(self._source.manifest.encode)
-        self._offer = replace(self._offer, manifest_size=len(self._encoded_manifest))
-        await run_until_one_ends(self._wave.run(), self._plan(), self._supervise())
+    def machine_names(self) -> list[str]:
+        """Return the name of each machine that the latest transfer has found, or expects."""
+        return self._roster.names()
 
-    def _scan(self) -> None:
-        name = os.path.basename(os.path.abspath(self._path)) if self._name is None else self._name
-        self._offer = replace(self._offer, name=os.fsencode(name))
-        check_name(self._offer.name)
-        self._source.scan(self._worker.tick)
-        if self._offer.delete and self._source.manifest.is_empty:
-            raise TransferError(
-                "the source is empty, so --delete would remove everything; is its disk mounted?"
-            )
+    def _stored_name(self) -> bytes:
+        return os.fsencode(
+            os.path.basename(os.path.abspath(self._path)) if self._name is None else self._name
+        )
 
-    # -- machines
+    async def _send(self, on_result: Callable[[SendResult], None]) -> None:
+        offer = replace(self._offer, transfer=uuid4().hex)
+        self._transfer = Transfer(
+            self._node,
+            self._new_source(),
+            offer,
+            channels=Channels.of(self._inbox, offer.transfer),
+            finder=self._finder,
+            roster=self._roster,
+            bandwidth=self._bandwidth,
+            on_results=partial(self._pass_results, on_result),
+        )
+        try:
+            await self._transfer.run()
+        finally:
+            self._transfer = None
 
-    async def _discover(self) -> None:
-        """Note every receiver, from before hashing, so that one that dies meanwhile is missed."""
+    def _pass_results(self, on_result: Callable[[SendResult], None]) -> None:
+        for result in self._roster.take_new_results():
+            on_result(result)
 
-        async def find_unheard() -> None:
-            unheard = await unheard_providers(self._node, self._service, self._tags)
-            self._find_machines()
-            for uuid, name in unheard.items():
-                self._roster.add_unheard(uuid, Machine(without_command(name), "", [name]))
-            self._is_discovered = True
-            await asyncio.Event().wait()
-
-        async def follow_peers() -> None:
-            while True:
-                self._find_machines()
-                await asyncio.sleep(_TICK * 4)
-
-        await run_until_one_ends(find_unheard(), follow_peers())
-
-    def _find_machines(self) -> dict[UUID, Peer]:
-        """Update the roster, and return the peers that have the inbox."""
-        providers = {}
-        for peer in recipients_of(self._node, self._service, self._tags):
-            if self._service in peer.services:
-                providers[peer.uuid] = peer
-            elif HEADER_HOST not in peer.headers:
-                continue  # Only an agent stands for its machine, so another program with the tags is not expected.
-            if self._roster.is_new(peer.uuid, aliases := self._aliases_of(peer)):
-                address = peer.endpoint.partition("://")[2].rpartition(":")[0].strip("[]")
-                machine = Machine(machine_name(self._node, peer), address, aliases)
-                if peer.uuid not in providers:
-                    machine.stands_in = True
-                    machine.trouble = "it does not have that inbox"
-                self._roster.add(peer.uuid, machine)
-        has_changed = False
-        for uuid, machine in self._roster.machines.items():
-            has_changed |= machine.is_gone == (uuid in providers)
-            machine.is_gone = uuid not in providers
-        if has_changed:
-            self._roster.merge_restarts()
-        return providers
-
-    def _aliases_of(self, peer: Peer) -> set[str]:
-        name = machine_name(self._node, peer)
-        if self._node.certificate_of(peer) is not None:
-            return {name}  # A member could choose any other name.
-        is_host_name = name != peer.name
-        host = name.partition(".")[0] if is_host_name else peer.headers.get(HEADER_HOST, name)
-        return {name, peer.name, host}
-
-    async def _supervise(self) -> None:
-        """Call each receiver that appears or returns, until all have a result."""
-        roster = self._roster
-        ticked_at = time.monotonic()
+    async def _keep(self, on_result: Callable[[SendResult], None]) -> NoReturn:
+        """Run a transfer whenever a machine is due. Each reads the source anew, and so never undoes a later send."""
+        follow_ups = FollowUps()
         while True:
-            providers = self._find_machines()
-            for uuid, call in list(self._calls.items()):
-                machine = roster.machines.get(uuid)
-                if call.done():
-                    del self._calls[uuid]
-                    if not call.cancelled():
-                        call.result()
-                elif machine is None or (machine.result is not None and machine.result.outcome == "failed"):
-                    call.cancel()
-            for uuid, machine in roster.machines.items():
-                if machine.result is None and uuid in providers and uuid not in self._calls:
-                    self._calls[uuid] = asyncio.create_task(
-                        self._deliver(providers[uuid], machine), name="sending files"
-                    )
-            is_discovered = self._is_discovered or roster.seconds > max(roster.wait, _MIN_DISCOVERY_TIME)
-            if roster.is_finished and is_discovered:
-                return
-            await asyncio.sleep(_TICK)
-            now = time.monotonic()
-            roster.advance(min(now - ticked_at, _MAX_TICK))
-            ticked_at = now
-
-    async def _end_calls(self) -> None:
-        for call in self._calls.values():
-            call.cancel()
-        await asyncio.gather(*self._calls.values(), return_exceptions=True)
-
-    async def _deliver(self, peer: Peer, machine: Machine) -> None:
-        """Call a receiver, and again if it has lost the sender. Return if it has failed or has been lost itself."""
-        fruitless = 0
-        while machine.result is None:
-            self._has_order[peer.uuid] = asyncio.Event()
-            receiver = Receiver(peer.uuid, time.monotonic(), self._has_order[peer.uuid].set)
-            self._scheduler.receivers[peer.uuid] = receiver
+            for uuid, machine in self._roster.machines.items():
+                follow_ups.note(uuid, time.monotonic(), has_failed=not machine.has_succeeded)
+            self._roster = await self._wait_for_due(follow_ups)
             try:
-                await self._follow_reports(peer, machine, receiver)
-            except NoRoute, ProviderGone:
-                machine.trouble = "it was lost, and has not come back"
-                return
-            except CallFailed as error:
-                fruitless = 0 if receiver.report.received else fruitless + 1
-                if error.code != wire.TRY_AGAIN or fruitless >= _MAX_FRUITLESS_CALLS:
-                    machine.finish(Verdict("failed", error.reason), self._roster.seconds)
-            except (TransferError, InvalidValue) as error:
-                machine.finish(Verdict("failed", str(error)), self._roster.seconds)
-            finally:
-                del self._scheduler.receivers[peer.uuid]
-                machine.received_earlier += receiver.report.received
-            await asyncio.sleep(_RETRY_DELAY)
+                await self._send(on_result)
+            except (TransferError, ResourceError) as error:
+                for machine in self._roster.machines.values():
+                    machine.finish(Verdict("failed", f"at the sender, {error}"), 0)
+                self._pass_results(on_result)
 
-    async def _follow_reports(self, peer: Peer, machine: Machine, receiver: Receiver) -> None:
-        async with open_stream(self._node, self._service, peer, wire.encode(self._offer)) as reports:
-            async for encoded in reports:
-                report = wire.decode(encoded, Report)
-                self._scheduler.handle_report(receiver, report, time.monotonic())
-                machine.heard_at = self._roster.seconds
-                machine.idle = report.stalled if report.stalled > 0 else 0.0
-                machine.trouble = _trouble_of(report)
-                if report.hello is not None:
-                    machine.inbox_id = report.hello.inbox_id
-                    machine.own_addresses = report.hello.addresses
-                    receiver.is_on_wifi = machine.address in report.hello.wifi
-                    self._roster.merge_restarts()
-                if report.verdict is not None:
-                    machine.finish(report.verdict, self._roster.seconds)
-                self._wave.handle_report()
-                if report.ended:
-                    self._needs_plan.set()
-        raise TransferError("it has ended the call without a result")
-
-    async def _plan(self) -> None:
+    async def _wait_for_due(self, follow_ups: FollowUps) -> Roster:
         while True:
-            self._needs_plan.clear()
-            self._scheduler.plan(time.monotonic())
-            await wait_event(self._needs_plan, _TICK)
-
-    # -- services
-
-    def _receiver_of(self, call: Call) -> Receiver:
-        check_caller(call)
-        receiver = self._scheduler.receivers.get(call.peer.uuid) if self._encoded_manifest else None
-        if receiver is None:
-            raise ServiceError("the caller is not part of this transfer")
-        return receiver
-
-    @built_in
-    async def _serve_manifest(self, call: Call) -> AsyncIterator[bytes]:
-        self._receiver_of(call)
-        for start in range(0, len(self._encoded_manifest), BLOCK_SIZE):
-            yield self._encoded_manifest[start : start + BLOCK_SIZE]
-
-    @built_in
-    async def _serve_orders(self, call: Call) -> AsyncIterator[bytes]:
-        receiver = self._receiver_of(call)
-        has_order = self._has_order[receiver.uuid]
-        pinged_at = 0.0
-        while True:
-            has_order.clear()
-            while receiver.orders:
-                yield wire.encode(receiver.orders.popleft())
-            if time.monotonic() >= pinged_at + wire.PING_INTERVAL:
-                pinged_at = time.monotonic()
-                yield wire.encode(Order())
-            await wait_event(has_order, wire.PING_INTERVAL)
-
-    @built_in
-    async def _serve_blocks(self, call: Call) -> AsyncIterator[bytes]:
-        self._receiver_of(call)
-        for numbers in request_of(call, Fetch).batches:
-            try:
-                batch, _ = self._source.manifest.batch(numbers)
-                data = await self._read(batch)
-            except TransferError as error:
-                raise ServiceError(error) from None
-            except OSError as error:
-                raise ServiceError(f"the sender cannot read {describe(error)}") from None
-            yield data
-
-    async def _read(self, numbers: Sequence[int]) -> bytes:
-        return await self._worker.run(self._source.read, numbers)
+            await asyncio.sleep(_KEEP_INTERVAL)
+            receivers = self._finder.receivers()
+            is_alive = {uuid: peer.liveness == Liveness.ALIVE for uuid, peer in receivers.items()}
+            not_due = follow_ups.not_due(is_alive, time.monotonic())
+            not_due |= {uuid for uuid in receivers if not is_alive[uuid]}
+            roster = Roster(self._names, 0, self._roster.wait, skipped=not_due, is_follow_up=True)
+            self._finder.update(roster)
+            if roster.machines:
+                return roster
 
 
-def _trouble_of(report: Report) -> str:
-    """Return why a machine fails if nothing changes after this report."""
-    if report.stalled < 1:
-        return "it has stopped answering"
-    return "another transfer of that name hangs there" if report.phase == Phase.WAITING else "its disk hangs"
+def _log_result(result: SendResult) -> None:
+    if result.outcome == "failed":
+        _log.warning("cannot send to %r: %s", result.machine, result.error)
+    else:
+        _log.info("sent to %r: %s", result.machine, result.outcome)

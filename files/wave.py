@@ -59,10 +59,17 @@ class Wave:
 
     Args:
         read: returns the data of a batch.
+        may_multicast: if False, there is never a wave.
     """
 
     def __init__(
-        self, node: Node, topic: str, scheduler: Scheduler, read: Callable[[Sequence[int]], Awaitable[bytes]]
+        self,
+        node: Node,
+        topic: str,
+        scheduler: Scheduler,
+        read: Callable[[Sequence[int]], Awaitable[bytes]],
+        *,
+        may_multicast: bool = True,
     ) -> None:
         self._node = node
         self._topic = topic
@@ -72,7 +79,7 @@ class Wave:
         self._sent_at = [0.0]
         """When the message at each position was published."""
         self._has_report = asyncio.Event()
-        self._threshold = multicast_threshold(node)
+        self._threshold = multicast_threshold(node) if may_multicast else None
         scheduler.is_sender_free = self._threshold is None
 
     def handle_report(self) -> None:

@@ -84,6 +84,8 @@ class Offer(Value):
     force: bool = False
     dry_run: bool = False
     exclude: _Patterns = ()
+    part_size: _Count = 0
+    """Unless this is 0, the sender has a low limit, and would like to answer a `Fetch` in parts of this size."""
 
 
 class Fetch(Value):
@@ -91,6 +93,8 @@ class Fetch(Value):
 
     transfer: _TransferId
     batches: _Batches
+    takes_parts: bool = False
+    """Whether each batch is cut into items of `Offer.part_size` instead. The last is shorter, and may be empty."""
 
 
 class Job(Value):

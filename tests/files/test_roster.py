@@ -10,8 +10,9 @@ def add(roster, name="pi", address="10.0.0.1", inbox_id="1", own_addresses=()):
     machine = Machine(name, address)
     machine.own_addresses = own_addresses
     machine.inbox_id = inbox_id
-    roster.add(uuid4(), machine)
-    roster.merge_restarts()
+    uuid = uuid4()
+    roster.add(uuid, machine)
+    roster.merge_restarts(uuid)
     return machine
 
 
@@ -22,7 +23,7 @@ def test_two_machines_of_one_name_count_as_two_even_if_they_are_clones_and_one_d
     add(roster, address="10.0.0.2", inbox_id=inbox_id).finish(Verdict("updated"), 1)
     first.heard_at = 1
     first.is_gone = True
-    roster.merge_restarts()
+    roster.merge_restarts(next(iter(roster.machines)))
     assert not roster.is_finished
     roster.advance(31)
     assert [result.outcome for result in roster.results()] == ["failed", "updated"]
@@ -74,3 +75,46 @@ def test_a_receiver_that_only_others_have_seen_fails_unless_it_restarts():
     add(roster, "a").finish(Verdict("updated"), 1)
     roster.advance(6)
     assert [(one.machine, one.outcome) for one in roster.results()] == [("a", "updated"), ("b", "failed")]
+
+
+def test_a_machine_that_answers_is_compared_once_with_each_other(monkeypatch):
+    roster = Roster((), 1, 5)
+    for number in range(20):
+        add(roster, f"pi{number}", f"10.0.0.{number}", str(number))
+    compared = []
+    monkeypatch.setattr(Machine, "is_restarted_as", lambda *pair: compared.append(pair))
+    add(roster, "last")
+    assert len(compared) == 20
+
+
+@pytest.mark.parametrize(
+    ("names", "count", "absent"),
+    [
+        ((), 1, [("b", "maintenance", "new disk")]),
+        ((), 2, [("b", "failed", "it is in maintenance: new disk")]),
+        ((), 3, [("b", "failed", "it is in maintenance: new disk"), ("", "failed", "it was not found")]),
+        (("a", "b"), 1, [("b", "failed", "it is in maintenance: new disk")]),
+        (("a",), 1, []),
+    ],
+)
+def test_a_machine_in_maintenance_fails_only_if_it_is_needed(names, count, absent):
+    roster = Roster(names, count, 5)
+    add(roster, "a").finish(Verdict("updated"), 1)
+    for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2"), ("b", "10.0.0.2")):
+        roster.set_maintenance(uuid4(), Machine(name, address), "new disk")
+    assert roster.is_finished == all(outcome != "failed" for _, outcome, _ in absent)
+    assert [(one.machine, one.outcome, one.error) for one in roster.results()[1:]] == absent
+
+
+@pytest.mark.parametrize("gets_data", [True, False])
+def test_a_machine_that_keeps_reporting_fails_if_it_gets_no_data(gets_data):
+    roster = Roster((), 1, 10)
+    machine = add(roster)
+    for _ in range(12):
+        roster.advance(1)
+        machine.heard_at = roster.seconds
+        machine.idle = 0
+        if gets_data:
+            machine.unreached = 0
+    assert ["MTU" in one.error for one in roster.take_new_results()] == ([] if gets_data else [True])
+    assert roster.take_new_results() == []

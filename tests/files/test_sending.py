@@ -6,15 +6,18 @@ from contextlib import AsyncExitStack
 
 import pytest
 from aiohttp import ClientSession, web
+from msgspec.structs import replace
 
 import covey
 import covey.blocking
 from covey.files import wire
+from covey.files.bandwidth import Bandwidth
 from covey.files.calls import open_stream
 from covey.files.download import Download, SenderLost
 from covey.files.roster import Roster
 from covey.files.staging import Staging
 from covey.mesh.headers import HEADER_HOST
+from covey.mesh.peer_status import agents_in_maintenance
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.http.api import WebApi
 from covey.mqtt.http.listener import HttpListener
@@ -152,6 +155,76 @@ async def test_the_tags_of_a_provider_and_of_its_agent_count_together(start, sou
         else:
             names = [result.machine for result in await covey.send_files(head, source, tags=tags)]
     assert names == ["llama"]
+
+
+@pytest.mark.parametrize("tags", [(), "gpu"])
+async def test_a_machine_in_maintenance_is_listed_and_served_if_it_is_needed_and_returns(
+    start, source, tmp_path, tags
+):
+    agent = await start("b", headers={HEADER_HOST: "b"})
+    await agent.join("gpu")
+    machine = agent._running.start_machine()
+    machine.set_maintenance("new disk")
+    await (await start("a", "a", headers={HEADER_HOST: "a"})).join("gpu")
+    head = await start("head")
+    await head.wait_for_service("files/default", tags="gpu")
+    await until(lambda: agents_in_maintenance(head))
+    results = await covey.send_files(head, source, tags=tags, wait=PATIENT)
+    assert outcomes(results) == [("a", "updated"), ("b", "maintenance")]
+    (needed,) = await covey.send_files(head, source, tags=tags, to="b", wait=0)
+    assert (needed.outcome, needed.error) == ("failed", "it is in maintenance: new disk")
+    sending = asyncio.create_task(covey.send_files(head, source, tags=tags, count=2, wait=PATIENT))
+    await until(lambda: head.own_services)
+    async with covey.receive_files(agent, tmp_path / "b"):
+        machine.set_maintenance("")
+        assert outcomes(await sending) == [("a", "unchanged"), ("b", "updated")]
+
+
+async def test_a_sender_that_stays_gives_each_later_machine_the_source_as_it_is_then(
+    start, source, tmp_path, caplog, monkeypatch
+):
+    monkeypatch.setattr("covey.files.follow_ups._FIRST_PAUSE", 0.1)
+    caplog.set_level("INFO", "covey.files.sending")
+    await start("a", "a")
+    await start("other", "other")
+    head = await start("head")
+    sending = asyncio.create_task(covey.send_files(head, source, to=["a", "b"], wait=0, keep=True))
+    await until(lambda: "cannot send to 'b': it was not found" in caplog.text)
+    await until(lambda: "sent to 'a'" in caplog.text and not head.own_services)
+    source.rename(tmp_path / "moved")
+    await start("b", "b")
+    await until(lambda: "cannot send to 'b': at the sender" in caplog.text)
+    write_tree(source, {"new": b"version"})
+    await until(lambda: "sent to 'b': updated" in caplog.text)
+    assert not sending.done()
+    sending.cancel()
+    await asyncio.wait([sending])
+    assert read_tree(tmp_path / "b/data") == {"new": b"version"}
+    assert read_tree(tmp_path / "a/data") == TREE
+    assert caplog.text.count("sent to 'a'") == 1
+    assert not (tmp_path / "other/data").exists()
+
+
+@pytest.mark.parametrize("takes_parts", [True, False])
+async def test_everything_that_a_limited_sender_sends_is_counted(
+    start, source, tmp_path, monkeypatch, takes_parts
+):
+    taken = []
+    take = Bandwidth.take
+    monkeypatch.setattr(Bandwidth, "take", lambda link, size: taken.append(size) or take(link, size))
+    if not takes_parts:  # An earlier receiver ignores the field.
+        init = Download.__init__
+
+        def init_without_parts(download, *arguments):
+            init(download, *arguments)
+            download._offer = replace(download._offer, part_size=0)
+
+        monkeypatch.setattr(Download, "__init__", init_without_parts)
+    await start("a", "a")
+    (result,) = await covey.send_files(await start("head"), source, bwlimit="20MB", wait=PATIENT)
+    assert read_tree(tmp_path / "a/data") == TREE
+    assert sum(taken) > result.received
+    assert (max(taken) < MIB) == takes_parts
 
 
 async def test_machines_of_one_name_count_as_two_and_one_failure_spares_the_other(start, source, tmp_path):

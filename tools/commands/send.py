@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections import Counter
-from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -18,14 +17,15 @@ from covey.tools.durations import TimeRange
 from covey.tools.nodes import failure_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import write_json, write_line, write_notice, write_progress
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 from covey.util.sizes import size_text
 from covey.util.timers import timeout
 from covey.util.unexpected import run_until_one_ends
 
 if TYPE_CHECKING:
     from covey.files.roster import SendResult
-    from covey.files.sending import Progress, Sending
+    from covey.files.sending import Sending
+    from covey.files.transfer import Progress
 
 _PROGRESS_INTERVAL = 0.2
 _LOG_INTERVAL = 5.0
@@ -53,7 +53,7 @@ _LEAVING_TIME = 1.0
     default=DEFAULT_WAIT,
     show_default=True,
     metavar="SECONDS",
-    help="How long to wait for a machine that is missing, lost or stopped, or whose disk hangs.",
+    help="How long to wait for a machine that is missing, lost or stopped, gets no data, or whose disk hangs.",
 )
 @click.option(
     "--as", "stored_name", metavar="NAME", help="The name in the inbox. Default: the last part of PATH."
@@ -65,7 +65,8 @@ _LEAVING_TIME = 1.0
 @click.option(
     "--force",
     is_flag=True,
-    help="Replace files that covey did not write, or that were changed on the receiver.",
+    help="Replace files that covey did not write or that were changed on the receiver, apply the source's modes, and"
+    " read all files again.",
 )
 @click.option("--dry-run", is_flag=True, help="Change nothing, and list what would change on each machine.")
 @click.option(
@@ -73,15 +74,28 @@ _LEAVING_TIME = 1.0
     is_flag=True,
     help="Send what symbolic links point to, as a Hugging Face snapshot needs.",
 )
+@click.option(
+    "--exclude",
+    multiple=True,
+    metavar="PATTERN",
+    help="Neither read, send nor delete what matches this pattern of .gitignore; repeatable.",
+)
+@click.option(
+    "--keep", is_flag=True, help="Stay until Ctrl-C, and serve each machine that appears later too."
+)
+@click.option(
+    "--bwlimit", metavar="RATE", help="Send at most this much each second, such as 50MB or 400Mbit."
+)
 @mesh_options
 @json_option
 def command(options: MeshOptions, path: str, stored_name: str | None, *, as_json: bool, **given: Any) -> int:
     """Put the file or folder PATH on every machine that runs `covey receive`, in about the time of one copy.
 
-    Each machine gets the whole, verified new version at once, or keeps its old one. Only what has changed is sent, and
-    an interrupted transfer continues when you repeat the command.
+    A machine changes nothing until everything has arrived and is verified, and its folders stay in place. Only what has
+    changed is sent, and an interrupted transfer continues when you repeat the command.
 
-    The exit status is 0 if every machine that was found or expected has the content, and there is at least one.
+    The exit status is 0 if every machine that was found or expected has the content, and there is at least one. A
+    machine in maintenance is listed, and fails only if --to or --count needs it.
 
     Example: covey send llama --count 3
     """
@@ -89,13 +103,19 @@ def command(options: MeshOptions, path: str, stored_name: str | None, *, as_json
 
     node = open_node(options, explains_itself=True)
     sending = Sending(node, path, name=stored_name, **given)
+    print_result = partial(_print_result, sending, as_json=as_json, is_dry_run=given["dry_run"])
+
+    async def keep() -> int:
+        async with node:
+            write_notice(f"sending {path} to each machine that appears, until Ctrl-C")
+            await run_until_one_ends(sending.run(print_result), _show_progress(sending))
+        return 0
 
     async def send() -> int:
         results: list[SendResult] = []
         try:
             async with timeout(None) as leaving, node:
-                results = await run_until_one_ends(sending.run(), _show_progress(sending))
-                _print_results(results, as_json=as_json, is_dry_run=given["dry_run"])
+                results = await run_until_one_ends(sending.run(print_result), _show_progress(sending))
                 if not any(result.address for result in results):
                     is_selected = bool(given["to"] or given["tags"])
                     write_notice(failure_text(node, _nobody_text(given["inbox"], is_selected=is_selected)))
@@ -103,9 +123,13 @@ def command(options: MeshOptions, path: str, stored_name: str | None, *, as_json
         except TimeoutError:
             if not results:
                 raise
+        except asyncio.CancelledError:
+            if not (results or given["dry_run"]):
+                write_notice("interrupted; repeat the command to continue")
+            raise
         return int(any(result.outcome == "failed" for result in results))
 
-    return run_interruptible(send)
+    return run_daemon(keep) if given["keep"] else run_interruptible(send)
 
 
 def _nobody_text(inbox: str, *, is_selected: bool) -> str:
@@ -119,9 +143,12 @@ async def _show_progress(sending: Sending) -> list[SendResult]:
     try:
         while True:
             await asyncio.sleep(_PROGRESS_INTERVAL)
-            text = progress_text(sending.progress())
+            progress = sending.progress()
+            text = "" if progress is None else progress_text(progress)
             write_progress(text)
-            if not sys.stderr.isatty() and time.monotonic() > logged_at + _LOG_INTERVAL:
+            if progress is None:
+                logged_at = time.monotonic()
+            elif not sys.stderr.isatty() and time.monotonic() > logged_at + _LOG_INTERVAL:
                 logged_at = time.monotonic()
                 write_notice(text)
     finally:
@@ -145,22 +172,17 @@ def progress_text(progress: Progress) -> str:
     return texts[progress.phase] + (f"; waiting for {progress.missing} more" if progress.missing else "")
 
 
-def _print_results(results: Sequence[SendResult], *, as_json: bool, is_dry_run: bool) -> None:
+def _print_result(sending: Sending, result: SendResult, *, as_json: bool, is_dry_run: bool) -> None:
     if as_json:
-        for result in results:
-            write_json(msgspec.to_builtins(result))
+        write_json(msgspec.to_builtins(result))
         return
-    namesakes = Counter(result.machine for result in results)
-    labels = [_label(result, is_ambiguous=namesakes[result.machine] > 1) for result in results]
-    width = max(map(len, labels))
-    for label, result in zip(labels, results, strict=True):
-        write_line(
-            f"{label:{width}}   {result.outcome:10} {printable(_details(result, is_dry_run=is_dry_run))}".rstrip()
-        )
-        if result.changes:
-            write_line(
-                "\n".join(f"  {change.action:8} {printable(change.path)}" for change in result.changes)
-            )
+    names = sending.machine_names()
+    label = _label(result, is_ambiguous=names.count(result.machine) > 1)
+    width = max(map(len, names), default=0)
+    details = printable(_details(result, is_dry_run=is_dry_run))
+    write_line(f"{label:{width}}   {result.outcome:10} {details}".rstrip())
+    if result.changes:
+        write_line("\n".join(f"  {change.action:8} {printable(change.path)}" for change in result.changes))
 
 
 def _label(result: SendResult, *, is_ambiguous: bool) -> str:
@@ -170,7 +192,7 @@ def _label(result: SendResult, *, is_ambiguous: bool) -> str:
 
 
 def _details(result: SendResult, *, is_dry_run: bool) -> str:
-    if result.outcome == "failed":
+    if result.error:
         return result.error
     parts = []
     if result.outcome == "updated":
@@ -181,5 +203,10 @@ def _details(result: SendResult, *, is_dry_run: bool) -> str:
     if result.kept:
         parts.append(
             f"{'would keep' if is_dry_run else 'kept'} {count_text(result.kept, 'file')} that the source lacks"
+        )
+    if result.narrower:
+        more = f" (and {len(result.narrower) - 1} more)" if len(result.narrower) > 1 else ""
+        parts.append(
+            f"'{result.narrower[0]}'{more} stays narrower than in the source; --force applies its mode"
         )
     return "; ".join(parts)

@@ -55,10 +55,40 @@ async def test_a_stopped_machine_fails_and_a_killed_one_continues(lan, tmp_path,
     programs[1].kill()
     await receive(killed, tmp_path)
     done = await sender.finish()
-    assert [line.split()[:2] for line in done.output.splitlines()] == [
+    assert sorted(line.split()[:2] for line in done.output.splitlines()) == [
         [stopped.name, "failed"],
         [killed.name, "updated"],
     ]
     assert done.status == 1
     assert read_tree(tmp_path / killed.name / "data") == TREE
     assert not (tmp_path / stopped.name / "data").exists()
+
+
+@pytest.mark.parametrize("tree", [{"big": TREE["big"]}, TREE], ids=["blocks", "manifest"])
+async def test_a_machine_that_gets_no_large_packets_fails_and_another_is_shown_first(lan, tmp_path, tree):
+    head, narrow, good = lan(hosts=3).hosts
+    narrow.drop(100, match="meta length > 1400")
+    for host in (narrow, good):
+        await receive(host, tmp_path)
+    source = str(write_tree(tmp_path / "data", tree))
+    sender = await head.start([*COVEY, "send", source, "--count", "2", "--wait", "8"])
+    assert (await sender.readline()).split()[:2] == [good.name, "updated"]
+    assert "gets no data" in await sender.readline()
+    assert (await sender.finish()).status == 1
+
+
+async def test_keep_serves_later_machines_and_an_interrupted_send_says_how_to_go_on(lan, tmp_path, source):
+    head, first, second = lan(hosts=3).hosts
+    await receive(first, tmp_path)
+    slow = await head.start([*COVEY, "send", source, "--bwlimit", "100kB"])
+    await until((tmp_path / first.name / ".covey/data/new").exists)
+    slow.send_signal(signal.SIGINT)
+    assert "repeat the command to continue" in (await slow.finish()).errors
+
+    sender = await head.start([*COVEY, "send", source, "--keep", "--json"])
+    assert json.loads(await sender.readline())["machine"] == first.name
+    await receive(second, tmp_path)
+    assert json.loads(await sender.readline())["machine"] == second.name
+    assert read_tree(tmp_path / second.name / "data") == TREE
+    sender.send_signal(signal.SIGINT)
+    assert (await sender.finish()).status == 0

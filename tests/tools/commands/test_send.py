@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import covey.blocking as covey
-from covey.files.sending import Progress
+from covey.files.transfer import Progress
 from covey.tools.commands.send import progress_text
 from tests.files.trees import read_tree, write_tree
 from tests.tools.cli import run_covey

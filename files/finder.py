@@ -1,0 +1,81 @@
+"""Finds the machines of a transfer among the members, and keeps its roster up to date."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey.mesh.headers import HEADER_HOST
+from covey.mesh.internal import recipients_of, unheard_providers
+from covey.mesh.peer_status import agents_in_maintenance
+
+from .calls import machine_name, without_command
+from .roster import Machine, Roster
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.peer import Peer
+
+
+class Finder:
+    """Finds the machines that have the service of an inbox, and some tags."""
+
+    def __init__(self, node: Node, service: str, tags: Collection[str]) -> None:
+        self.service = service
+        self._node = node
+        self._tags = tags
+
+    def receivers(self) -> dict[UUID, Peer]:
+        """Return the peers that have the inbox and the tags."""
+        peers = recipients_of(self._node, self.service, self._tags)
+        return {peer.uuid: peer for peer in peers if self.service in peer.services}
+
+    def update(self, roster: Roster) -> dict[UUID, Peer]:
+        """Add the machines that have appeared, note those that have gone, and return `receivers`."""
+        receivers = self.receivers()
+        for uuid, peer in receivers.items():
+            if roster.is_new(uuid, self._aliases_of(peer)):
+                roster.add(uuid, self._machine_of(peer))
+        if not roster.is_follow_up:
+            self._add_agents(roster)
+        for uuid, machine in list(roster.machines.items()):
+            if machine.is_gone == (uuid in receivers):
+                machine.is_gone = uuid not in receivers
+                roster.merge_restarts(uuid)
+        return receivers
+
+    async def add_unheard(self, roster: Roster) -> None:
+        """Wait for discovery, and add the receivers that are busy, or that only other members reach."""
+        unheard = await unheard_providers(self._node, self.service, self._tags)
+        self.update(roster)
+        for uuid, name in unheard.items():
+            roster.add_unheard(uuid, Machine(without_command(name), "", [name]))
+
+    def _add_agents(self, roster: Roster) -> None:
+        """Add the machines without the inbox that are in maintenance, or that the tags name."""
+        reasons = {agent.uuid: reason for agent, reason in agents_in_maintenance(self._node)}
+        peers = recipients_of(self._node, self.service, self._tags) if self._tags else self._node.peers()
+        for peer in peers:
+            # Only an agent stands for its machine, so another program with the tags is not expected.
+            if HEADER_HOST not in peer.headers or self.service in peer.services:
+                continue
+            machine = self._machine_of(peer)
+            reason = reasons.get(peer.uuid, "")
+            roster.set_maintenance(peer.uuid, machine, reason)
+            if self._tags and not reason and roster.is_new(peer.uuid, machine.aliases):
+                machine.stands_in = True
+                machine.trouble = "it does not have that inbox"
+                roster.add(peer.uuid, machine)
+
+    def _machine_of(self, peer: Peer) -> Machine:
+        address = peer.endpoint.partition("://")[2].rpartition(":")[0].strip("[]")
+        return Machine(machine_name(self._node, peer), address, self._aliases_of(peer))
+
+    def _aliases_of(self, peer: Peer) -> set[str]:
+        name = machine_name(self._node, peer)
+        if self._node.certificate_of(peer) is not None:
+            return {name}  # A member could choose any other name.
+        is_host_name = name != peer.name
+        host = name.partition(".")[0] if is_host_name else peer.headers.get(HEADER_HOST, name)
+        return {name, peer.name, host}
