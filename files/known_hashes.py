@@ -23,6 +23,8 @@ from .worker import Tick
 _SECOND: Final = 10**9
 _MIN_AGE: Final = 3 * _SECOND
 """Nanoseconds after a write during which another one might leave the file's times as they are."""
+_CLOCK_LAG: Final = _SECOND // 10
+"""Nanoseconds by which a ctime may be earlier than its write, because the kernel's coarse clock supplies it."""
 _MAX_DIRTY_TIME: Final = 600 * _SECOND
 """Nanoseconds after a write by which the kernel has long flushed it."""
 _LIFETIME: Final = 7 * 86400
@@ -55,7 +57,8 @@ class KnownHashes:
         self._is_read_only = is_read_only
         self._file = file
         self._root = root
-        self._newest = time.time_ns() - _MIN_AGE
+        self._started_at = time.time_ns()
+        self._newest = self._started_at - _MIN_AGE
         self._rows = {} if reads_all else _load(file)
         self._is_saved = not reads_all
         self._is_discarded = False
@@ -76,6 +79,13 @@ class KnownHashes:
         self._is_saved &= len(rows) == len(self._rows)
         self._recalled.update(rows)
         self._rows = rows
+
+    def is_snapshot(self, tree: Tree) -> bool:
+        """Whether the times prove that nothing has changed while the tree was listed."""
+        latest = max(found.change_time for found in tree.values())
+        samples = {found.device: path for path, found in tree.items()}
+        has_real_times = all(self._has_real_time(path, tree[path]) for path in samples.values())
+        return has_real_times and latest < self._started_at - _CLOCK_LAG
 
     def before_hashing(self, tree: Tree, paths: Collection[bytes], tick: Tick) -> None:
         """Flush recent writes, because further writes through a mapping change no time while its page is dirty."""
@@ -136,9 +146,11 @@ class KnownHashes:
             os.unlink(self._file)
 
     def _is_settled(self, path: bytes, found: Found) -> bool:
+        return found.change_time < self._newest and self._has_real_time(path, found)
+
+    def _has_real_time(self, path: bytes, found: Found) -> bool:
         # An image whose times were fixed when it was built has whole seconds, and keeps them in its next version.
-        has_real_time = found.change_time % _SECOND != 0
-        return found.change_time < self._newest and has_real_time and self._trusts(path, found)
+        return found.change_time % _SECOND != 0 and self._trusts(path, found)
 
     def _trusts(self, path: bytes, found: Found) -> bool:
         if found.device not in self._has_true_times:

@@ -48,12 +48,10 @@ def list_target(state: State, offer: Offer, manifest: Manifest, tick: Tick) -> L
         raise TransferError(str(error)) from None
 
     def is_excluded(path: bytes, is_folder: bool) -> bool:  # noqa: FBT001
-        if path in entries:
+        if matches is None or path in entries or not matches(path, is_folder):
             return False
-        if _OPEN_ON_NFS.search(path) or (matches is not None and matches(path, is_folder)):
-            listing.hidden.add(parent_of(path))
-            return True
-        return False
+        listing.hidden.add(parent_of(path))
+        return True
 
     def enters(path: bytes, found: Found) -> bool:
         place = below(state.target, path)
@@ -66,7 +64,11 @@ def list_target(state: State, offer: Offer, manifest: Manifest, tick: Tick) -> L
             return False
         return True
 
-    listing.tree = dict(walk(state.target, tick, is_excluded=is_excluded, enters=enters))
+    listing.tree = dict(walk(state.target, tick, is_excluded=is_excluded if matches else None, enters=enters))
+    for path in [path for path in listing.tree if path not in entries and _OPEN_ON_NFS.search(path)]:
+        if listing.tree[path].kind != Kind.FOLDER:
+            del listing.tree[path]
+            listing.hidden.add(parent_of(path))
     own = os.lstat(below(state.inbox, STATE_FOLDER))
     root = listing.tree.get(ROOT)
     if root is not None and root.kind == Kind.FOLDER and root.device != own.st_dev:

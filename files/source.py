@@ -11,8 +11,8 @@ from covey.system.own_folders import state_path
 
 from .exclusions import exclusion_of
 from .known_hashes import KnownHashes, remove_expired
-from .manifest import BLOCK_SIZE, HASH_SIZE, Entry, Kind, Manifest, below, block_count, check_limits, shown
-from .trees import Found, IsExcluded, Tree, hash_file, walk
+from .manifest import BLOCK_SIZE, HASH_SIZE, MAX_ENTRIES, Entry, Kind, Manifest, below, block_count, shown
+from .trees import Found, IsExcluded, Tree, hash_file, look_at, walk
 from .worker import Tick
 
 
@@ -65,7 +65,8 @@ class Source:
             manifest = Manifest([_entry(path, found) for path, found in tree.items()])
             unknown = [path for path, found in tree.items() if found.size and not found.content]
             self._hash_all(tree, unknown, tick)
-            self._check_unchanged(tree, self._list(is_excluded, tick))
+            if self._may_have_changed(tree, unknown, tick):
+                self._check_unchanged(tree, self._list(is_excluded, tick))
         except OSError as error:
             raise ResourceError.of(os.fsdecode(error.filename or self._root), error) from error
         manifest.set_hashes({path: tree[path].content for path in unknown})
@@ -95,7 +96,6 @@ class Source:
 
     def _list(self, is_excluded: IsExcluded | None, tick: Tick) -> Tree:
         tree: Tree = {}
-        size = 0
         for path, found in walk(self._root, tick, follow_links=self._follow_links, is_excluded=is_excluded):
             if found.kind == Kind.SPECIAL:
                 raise TransferError(
@@ -103,8 +103,8 @@ class Source:
                     " --exclude leaves it out"
                 )
             tree[path] = found
-            size += found.size
-            check_limits(len(tree), size)
+            if len(tree) > MAX_ENTRIES:
+                break  # `Manifest` refuses the tree.
         return tree
 
     def _hash(self, path: bytes, size: int, tick: Tick) -> bytes:
@@ -115,6 +115,18 @@ class Source:
             self.hashed = min(end, self.hashed + BLOCK_SIZE)
 
         return hash_file(below(self._root, path), size, count_block, follow_links=self._follow_links)
+
+    def _may_have_changed(self, tree: Tree, hashed: list[bytes], tick: Tick) -> bool:
+        """Whether a second listing is needed. It would double the cost of a tree whose hashes are known."""
+        if not self._known.is_snapshot(tree):
+            return True
+        folders = [path for path, found in tree.items() if found.kind == Kind.FOLDER]
+        for path in (*folders, *hashed):
+            tick()
+            found = look_at(below(self._root, path), follow_links=self._follow_links)
+            if found is None or not found.is_unchanged_since(tree[path]):
+                return True
+        return False
 
     def _check_unchanged(self, before: Tree, after: Tree) -> None:
         """Make sure that the hashes describe one moment, and not parts of two versions."""

@@ -28,7 +28,7 @@ _MIN_BLOCKS_PER_THREAD: Final = 8
 _JUNCTION: Final = 0xA0000003
 """The reparse tag of a junction or a mounted volume on Windows, which otherwise looks like a folder."""
 
-_KINDS: Final = {stat.S_IFREG: Kind.FILE, stat.S_IFDIR: Kind.FOLDER, stat.S_IFLNK: Kind.LINK}
+_KINDS: Final = {stat.S_IFDIR: Kind.FOLDER, stat.S_IFLNK: Kind.LINK}
 
 Signature = tuple[int, int, int]
 """The inode, size and time of a file, which tell whether it has changed since it was listed."""
@@ -58,6 +58,10 @@ class Found(msgspec.Struct, gc=False):
         """What changes when it is written or replaced."""
         return self.inode, self.size, self.time
 
+    def is_unchanged_since(self, earlier: Found) -> bool:
+        """Whether neither the signature nor the ctime differs from an earlier look."""
+        return self.change_time == earlier.change_time and self.signature == earlier.signature
+
 
 Tree = dict[bytes, Found]
 """Everything below a root by its path, parents first."""
@@ -70,7 +74,7 @@ def look_at(path: bytes, *, follow_links: bool = False) -> Found | None:
         mode = status.st_mode
         is_file = stat.S_ISREG(mode)
         found = Found(
-            _KINDS.get(stat.S_IFMT(mode), Kind.SPECIAL),
+            Kind.FILE if is_file else _KINDS.get(stat.S_IFMT(mode), Kind.SPECIAL),
             stat.S_IMODE(mode),
             status.st_mtime_ns,
             status.st_size if is_file else 0,
@@ -143,9 +147,9 @@ def _children(
     root: bytes, folder: bytes, is_excluded: IsExcluded | None, *, follow_links: bool
 ) -> list[bytes]:
     prefix = folder + b"/" if folder else ROOT
+    if is_excluded is None:
+        return [prefix + name for name in os.listdir(below(root, folder))]
     with os.scandir(below(root, folder)) as listing:
-        if is_excluded is None:
-            return [prefix + child.name for child in listing]
         return [
             prefix + child.name
             for child in listing
