@@ -12,11 +12,12 @@ from typing import Final, Literal
 import msgspec
 
 from covey.errors import TransferError
+from covey.system.files import replace_file
 from covey.util.values import Value
 
 from .changes import Changes
 from .manifest import ROOT, Kind, below, parent_of, shown
-from .state import State, collision, rename
+from .state import State, collision
 from .trees import Signature, Tree, look_at
 from .worker import Tick
 
@@ -118,7 +119,7 @@ def _obstacles(
 def _check_removable(state: State, path: bytes, old: Tree, *, is_opened: bool) -> None:
     place = below(state.target, path)
     if sys.platform == "win32":
-        rename(place, place)  # Windows refuses this while a program has the file open.
+        replace_file(place, place)  # Windows refuses this while a program has the file open.
         return
     folder = old[parent_of(path)] if path != ROOT else look_at(state.inbox)
     is_sticky = folder is not None and folder.mode & stat.S_ISVTX

@@ -13,7 +13,7 @@ from typing import Final
 
 from covey.errors import TransferError
 from covey.system.file_systems import flush
-from covey.system.files import BINARY, write_at
+from covey.system.files import BINARY, replace_file, write_at
 from covey.util.sizes import size_text
 
 from .block_sets import set_of
@@ -34,7 +34,7 @@ from .manifest import (
     parent_of,
     shown,
 )
-from .state import State, collision, path_mark, rename
+from .state import State, collision, path_mark
 from .trees import NO_FOLLOW, Found, Tree, hash_file, remove_tree, set_mode, unlock_folder, walk
 from .worker import Tick
 
@@ -142,7 +142,7 @@ class Staging:
         temporary = below(folder, b".covey-" + path_mark(self._state.name).hex().encode())
         remove_tree(temporary, self._tick)
         _create_empty(temporary, entry)
-        rename(temporary, self._place(entry.path))
+        replace_file(temporary, self._place(entry.path))
         return True
 
     def _copy_from(

@@ -18,6 +18,7 @@ from covey.system.files import BINARY, replace_file
 
 from .manifest import Entry, below, shown
 from .trees import NO_FOLLOW, Found
+from .worker import Tick
 
 STATE_FOLDER: Final = b".covey"
 _ID_FILE: Final = b".id"
@@ -64,7 +65,7 @@ class State:
     Attributes:
         target: the version that programs use.
         new: what has changed, while it is being received.
-        replaced: links to the large files that an update replaces, until it has ended.
+        replaced: links to the files that an update replaces, until it has ended.
         journal: exists while the changes are moved into `target`.
         hashes: the file of `KnownHashes`.
     """
@@ -128,6 +129,15 @@ class State:
             self._touched_at = now
             os.utime(self._lock)
 
+    def touching(self, tick: Tick) -> Tick:
+        """Return a tick that also calls `touch`."""
+
+        def tick_and_touch() -> None:
+            tick()
+            self.touch()
+
+        return tick_and_touch
+
     def used_at(self) -> float:
         """Return the Unix time of the last `touch` by any transfer."""
         return os.stat(self._lock).st_mtime
@@ -154,13 +164,8 @@ class State:
         with open(temporary, "wb") as file:
             file.write(data)
         flush([temporary])
-        rename(temporary, path)
+        replace_file(temporary, path)
         flush([self.folder])
-
-
-def rename(source: bytes, target: bytes) -> None:
-    """Rename a file or a folder. On Windows, this waits a moment for programs that have it open."""
-    replace_file(os.fsdecode(source), os.fsdecode(target))
 
 
 def collision(path: bytes) -> TransferError:

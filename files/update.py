@@ -10,25 +10,23 @@ import os
 import stat
 import sys
 from contextlib import suppress
-from typing import Final
 from uuid import uuid4
 
 import msgspec
 
 from covey.errors import TransferError
 from covey.system.file_systems import flush
+from covey.system.files import replace_file
 from covey.util.logs import get_logger
 from covey.util.values import Value
 
 from .journal import Journal, Step
 from .manifest import ROOT, Kind, ancestors_of, below, parent_of, shown
-from .state import State, rename
+from .state import State
 from .trees import describe, look_at, remove_file, remove_tree, set_mode
 from .worker import Stopped, Tick, Worker
 
 _log = get_logger(__name__)
-_LARGE: Final = 1 << 20
-"""Bytes from which freeing a replaced file takes so long that it is put off until after the last step."""
 
 
 class _Exchange(Value):
@@ -38,59 +36,67 @@ class _Exchange(Value):
 
 
 def update(state: State, journal: Journal, worker: Worker) -> None:
-    """Write a journal and take its steps. Closing the worker stops this only before the first one.
+    """Write a journal and take its steps. Closing the worker does not stop this between two steps.
 
     Raises:
         TransferError: a step has failed.
     """
-    _link_large_files(state, journal, worker.tick)
+    tick = state.touching(worker.tick)
+    _link_replaced_files(state, journal, tick)
     state.write(state.journal, msgspec.msgpack.encode(journal))
     try:
-        worker.tick()
+        tick()
     except Stopped:
         os.unlink(state.journal)
         raise
-    if errors := _complete(state, journal, worker):
-        raise TransferError(
-            f"{shown(state.name)} is only partly updated; send it again: {describe(errors[0])}"
-        )
+    errors = _complete(state, journal, worker)
+    _remove_leftover(state.replaced, tick)
+    if errors:
+        raise TransferError(_partly_updated(state.name, errors[0]))
 
 
 def settle(state: State, worker: Worker) -> None:
     """Complete the update that a crash has interrupted, if there is one. What fails blocks no later transfer."""
+    journal = _read_journal(state)
+    if journal is not None:
+        # A staged entry that is missing was moved before the crash, and a missing folder was removed on purpose.
+        errors = [error for error in _complete(state, journal, worker) if error.errno != errno.ENOENT]
+        if errors:
+            _log.warning("%s", _partly_updated(state.target, errors[0]))
+    _remove_leftover(state.replaced, state.touching(worker.tick))
+
+
+def _read_journal(state: State) -> Journal | None:
     try:
         with open(state.journal, "rb") as file:
             encoded = file.read()
     except FileNotFoundError:
-        _remove_leftover(state.replaced, worker.tick)
-        return
+        return None
     try:
-        journal = msgspec.msgpack.decode(encoded, type=Journal)
+        return msgspec.msgpack.decode(encoded, type=Journal)
     except ValueError:
         _set_aside(state, encoded)
-        return
-    # A staged entry that is missing was moved before the crash, and a missing folder was removed on purpose.
-    errors = [error for error in _complete(state, journal, worker) if error.errno != errno.ENOENT]
-    if errors:
-        _log.warning("%s is only partly updated; send it again: %s", shown(state.target), describe(errors[0]))
+        return None
 
 
-def _link_large_files(state: State, journal: Journal, tick: Tick) -> None:
-    for number, step in enumerate(journal.steps):
-        if step.action != "delete" and step.signature is not None and step.signature[1] >= _LARGE:
-            tick()
-            with suppress(OSError):  # Without a second name, the rename only takes longer.
-                os.makedirs(state.replaced, exist_ok=True)
-                os.link(below(state.target, step.path), below(state.replaced, b"%d" % number))
+def _partly_updated(name: bytes, error: OSError) -> str:
+    return f"{shown(name)} is only partly updated; send it again: {describe(error)}"
+
+
+def _link_replaced_files(state: State, journal: Journal, tick: Tick) -> None:
+    """Put off freeing the replaced files, which takes far longer than the renames, until after the last step."""
+    paths = [step.path for step in journal.steps if step.action == "file" and step.signature is not None]
+    if paths:
+        os.makedirs(state.replaced, exist_ok=True)
+    for number, path in enumerate(paths):
+        tick()
+        with suppress(OSError, NotImplementedError):  # Without a second name, the rename only takes longer.
+            os.link(below(state.target, path), below(state.replaced, b"%07d" % number), follow_symlinks=False)
 
 
 def _complete(state: State, journal: Journal, worker: Worker) -> list[OSError]:
     """Take all steps, end the journal, and return the errors."""
-
-    def note_progress() -> None:
-        worker.note_progress()
-        state.touch()
-
+    note_progress = state.touching(worker.note_progress)
     steps = _Steps(state)
     for step in journal.steps:
         note_progress()
@@ -99,7 +105,6 @@ def _complete(state: State, journal: Journal, worker: Worker) -> list[OSError]:
     flush([folder for folder in (*folders, state.inbox) if os.access(folder, os.R_OK)], note_progress)
     os.unlink(state.journal)
     flush([state.folder])
-    _remove_leftover(state.replaced, note_progress)
     if all(error.errno == errno.ENOENT for error in steps.errors):
         _remove_leftover(state.new, note_progress)
     return steps.errors
@@ -166,7 +171,7 @@ def _move(staged: bytes, place: bytes, step: Step) -> None:
             return
     elif sys.platform == "win32" and found is not None and not found.mode & stat.S_IWRITE:
         os.chmod(place, stat.S_IWRITE)  # Windows does not replace a file that is read-only.
-    rename(staged, place)
+    replace_file(staged, place)
 
 
 def _merge(staged: bytes, place: bytes) -> None:
@@ -199,7 +204,7 @@ def _set_aside(state: State, encoded: bytes) -> None:
         if msgspec.msgpack.decode(encoded, type=_Exchange).new_inode == os.lstat(state.new).st_ino:
             places.remove(state.new)  # The exchange has not happened, so this is only a partial version.
     if os.path.lexists(old) and not os.path.lexists(state.target):
-        rename(old, state.target)
+        replace_file(old, state.target)
     for place in filter(os.path.lexists, places):
         _keep(place, state.target)
     flush([state.inbox])
@@ -209,7 +214,7 @@ def _set_aside(state: State, encoded: bytes) -> None:
 def _keep(source: bytes, place: bytes) -> None:
     folder, name = os.path.split(place)
     kept = below(folder, b"%s.kept-%s" % (name[:200], uuid4().hex[:8].encode()))
-    rename(source, kept)
+    replace_file(source, kept)
     _log.warning(
         "%s may have been written while it was replaced, and is kept as %s", shown(place), shown(kept)
     )

@@ -21,7 +21,7 @@ _REPLACE_TIMEOUT = 2.0
 """Seconds to keep retrying on Windows while another program has the target file open."""
 
 
-def replace_file(source: str, target: str, folder: int | None = None) -> None:
+def replace_file(source: str | bytes, target: str | bytes, folder: int | None = None) -> None:
     """Atomically replace one file with another; their paths are relative to `folder` if that descriptor is given.
 
     Raises:

@@ -14,7 +14,6 @@ from covey.errors import TransferError
 from covey.files import journal, staging, state, update
 from covey.files.worker import Stopped
 from tests.files.trees import (
-    MIB,
     NEW,
     OLD,
     Inline,
@@ -22,7 +21,6 @@ from tests.files.trees import (
     Transfer,
     deliver,
     leftovers,
-    noise,
     read_tree,
     restart,
     write_tree,
@@ -111,7 +109,6 @@ class Closing(Inline):
 def test_an_update_that_ends_at_any_step_leaves_one_version_by_the_next_start(
     tmp_path, monkeypatch, end, delete
 ):
-    monkeypatch.setattr(update, "_LARGE", 4)
     first = FIRST | ({"was-folder/deep/a": b"1"} if delete else {})
     second = SECOND | {"was-folder": Link("v2")}
     before = first | FOREIGN
@@ -177,8 +174,7 @@ def test_folders_and_the_files_that_do_not_change_are_not_touched(inbox, new):
     assert identities() == before
 
 
-def test_a_large_file_is_freed_after_the_last_step(tmp_path, inbox, new, monkeypatch):
-    deliver(write_tree(tmp_path / "old", {"sub/changed": noise(MIB)}), inbox)
+def test_a_replaced_file_is_freed_after_the_last_step(inbox, new, monkeypatch):
     names = []
     with (inbox / "data/sub/changed").open("rb") as file:
         monkeypatch.setattr(update, "flush", lambda *_: names.append(os.fstat(file.fileno()).st_nlink))
@@ -213,7 +209,7 @@ def test_a_step_that_fails_is_reported_and_blocks_no_later_transfer(inbox, new, 
         os.replace(source, target)
 
     with monkeypatch.context() as patch:
-        patch.setattr(update, "rename", rename)
+        patch.setattr(update, "replace_file", rename)
         with pytest.raises(TransferError, match=r"only partly updated.*data/added': Input/output error"):
             deliver(new, inbox, delete=True)
     assert read_tree(inbox / "data") == OLD | {"sub/changed": b"newer", "empty": None}
@@ -258,7 +254,9 @@ def test_a_name_in_another_case_replaces_the_old_one_only_with_delete(tmp_path, 
         return
     listings = []
     monkeypatch.setattr(
-        update, "rename", lambda *paths: (listings.append(os.listdir(inbox / "data")), os.replace(*paths))
+        update,
+        "replace_file",
+        lambda *paths: (listings.append(os.listdir(inbox / "data")), os.replace(*paths)),
     )
     deliver(new, inbox, delete=True)
     assert (listings, read_tree(inbox / "data")) == ([[]], {"README": b"2"})
