@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Protocol
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -16,9 +16,7 @@ from covey.mesh.peer import Liveness
 from covey.tools.nodes import address_of, stated_machine
 from covey.version import __version__
 
-if TYPE_CHECKING:
-    from .lost_nodes import Loss
-    from .status import Status
+from .lost_nodes import Loss
 
 COUNTERS = {
     "published": "Messages published to topics.",
@@ -47,6 +45,16 @@ DNS_COUNTERS = {
     "dns_refused": "DNS queries and connections that were dropped because there were too many.",
 }
 """The additional counters of an agent that serves DNS, and their meaning."""
+
+
+class Status(Protocol):
+    """What the agent knows beyond its node's own counters."""
+
+    dns_counters: Mapping[str, int]
+    failures: int
+
+    def lost(self) -> list[Loss]:
+        """Return the peers that were lost recently."""
 
 
 class _NodeCollector(Collector):
