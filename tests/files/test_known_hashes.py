@@ -153,3 +153,19 @@ def test_no_cache_is_written_into_the_source(tmp_path, send, monkeypatch):
     monkeypatch.setenv(STATE_VARIABLE, str(tmp_path / "old/state"))
     send()
     assert read_tree(tmp_path / "old") == OLD
+
+
+@pytest.mark.parametrize("changed", ["same", "sub/new"])
+def test_a_quiet_source_that_changes_while_it_is_hashed_is_refused(tmp_path, send, monkeypatch, changed):
+    monkeypatch.setattr(known_hashes, "_CLOCK_LAG", 0)
+    write_tree(tmp_path / "old", {"same": b"SAME"})
+    time.sleep(0.011)
+    hash_file = source.hash_file
+
+    def change_and_hash(*arguments, **options):
+        write_tree(tmp_path / "old", {changed: b"other"})
+        return hash_file(*arguments, **options)
+
+    monkeypatch.setattr(source, "hash_file", change_and_hash)
+    with pytest.raises(TransferError, match=f"{changed}' has changed while it was read"):
+        send()

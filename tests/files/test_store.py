@@ -133,6 +133,15 @@ def test_a_changed_or_foreign_file_fails_the_machine_and_is_named(inbox, new, pa
     assert read_tree(inbox / "data") == NEW
 
 
+@pytest.mark.parametrize("path", ["sub/changed", "added"])
+def test_a_fresh_listing_does_not_hide_a_conflict(inbox, new, path):
+    with Transfer(new, inbox) as transfer:
+        transfer.store._fresh_until = float("inf")
+        (inbox / "data" / path).write_bytes(b"the user's own")
+        with pytest.raises(TransferError, match=f"'data/{path}' was changed.*--force"):
+            transfer.finish()
+
+
 def test_force_does_not_store_a_shared_file_that_was_changed_meanwhile(inbox, new):
     with Transfer(new, inbox, force=True) as transfer:
         (inbox / "data/same").write_bytes(b"not the same")
