@@ -28,6 +28,16 @@ processes, and so no such figures.
 covey and uftp encrypt, and rsync sends one unencrypted copy to each daemon at once. uftp knows its receivers, and has
 large blocks, short timers, and buffers of 4 MiB if `net.core.rmem_max` allows. It has no flow control, so it runs at
 95% of the link, and at 60% if that is slow; the table shows the faster run.
+
+A second table has one figure for each of these cases. They have their own sizes and links, and omit uftp:
+
+    large-again   1 GB is unchanged: the share of it that each end reads, including its own program
+    many-again    50,000 small files are unchanged, and then one has changed: the CPU time of both ends
+    slow-source   a new machine gets 40 MB next to a complete one that can send 10 Mbit/s, and then alone
+    slow-uplinks  three machines that can receive 100 Mbit/s and send 10 get 60 MB from a sender with 1 Gbit/s
+    many-changed  100,000 small files have changed: the receiver's CPU time while it renames them, and in all
+
+The first two and the last use `--disk`, because covey remembers no hashes for files in memory.
 """
 
 from __future__ import annotations
@@ -43,7 +53,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -66,13 +76,16 @@ CASES = (
     "changed",
     "unchanged",
 )
-_FOLDER_CASES = ("small-files", "changed", "unchanged")
+_FOLDER_CASES = ("small-files", "changed", "unchanged", "many-again", "many-changed")
 _FAULT_CASES = ("slow", "stopped", "killed", "late")
 _NAME = "data"
 _FIRST_DATA = 200_000
 _SETTLE_TIME = 8.0
 """Seconds for the receivers to finish their start. A node of covey imports its last modules after about four."""
 _ENDING_TIME = 1.0
+_AGING_TIME = 3.5
+"""Seconds after which covey trusts the times of a file."""
+_SLOW_UPLINK = 10
 _UFTP_OPTIONS = ("-I", "eth0", "-B", str(4 << 20), "-x", "0")
 _UFTP_RATES = (0.95, 0.6)
 _HEADINGS = (
@@ -114,6 +127,9 @@ class Result(NamedTuple):
     receiver_cpu: float
     sender_memory: int
     receiver_memory: int
+    sender_read: int
+    receiver_read: int
+    renaming_cpu: float
 
 
 class Program(Protocol):
@@ -129,8 +145,10 @@ class Program(Protocol):
         """Whether a receiver with this output needs no more than `_SETTLE_TIME`."""
 
 
-class Covey:
-    """`covey send` and `covey receive`."""
+class Covey(NamedTuple):
+    """`covey send` with some options, and `covey receive`."""
+
+    options: Sequence[str] = ()
 
     def receiver(self, number: int, inbox: Path) -> list[str]:
         """Implement `Program.receiver`."""
@@ -138,7 +156,8 @@ class Covey:
 
     def sender(self, source: Path, hosts: Sequence[Host]) -> list[str]:
         """Implement `Program.sender`."""
-        return [sys.executable, "-m", "covey", "send", str(source), "--count", str(len(hosts))]
+        options = self.options or ["--count", str(len(hosts))]
+        return [sys.executable, "-m", "covey", "send", str(source), *options]
 
     def is_ready(self, log: Path) -> bool:
         """Implement `Program.is_ready`."""
@@ -207,8 +226,16 @@ def _write_source(source: Path, setup: Setup, *, changes: float = 0.0) -> None:
 def _shape(lan: Lan, setup: Setup) -> None:
     victim = lan.hosts[-1]
     port = victim.links["eth0"].port
-    for host in lan.hosts:
-        host.shell(f"tc qdisc add dev eth0 root tbf rate {setup.megabits}mbit burst 256k limit 1500k")
+    uplinks = [setup.megabits] * len(lan.hosts)
+    if setup.case == "slow-source":
+        uplinks[-1] = _SLOW_UPLINK
+    if setup.case == "slow-uplinks":
+        uplinks = [10 * setup.megabits] + [_SLOW_UPLINK] * setup.receivers
+        for host in lan.hosts[1:]:
+            limit = f"rate {setup.megabits}mbit burst 128k limit 1000k"
+            lan.switch.run(f"tc qdisc add dev {host.links['eth0'].port} root tbf {limit}")
+    for host, megabits in zip(lan.hosts, uplinks, strict=True):
+        host.shell(f"tc qdisc add dev eth0 root tbf rate {megabits}mbit burst 256k limit 1500k")
         if setup.case == "no-multicast":
             _drop(host, "ip daddr 224.0.0.0/4")
     if setup.case == "slow":
@@ -254,6 +281,11 @@ def _peak_memory(pid: int) -> int:
     return 1024 * int(rest.split()[0]) if found else 0
 
 
+def _bytes_read(pid: int) -> int:
+    """Return what a process, and its children that have ended, have read from files or their cache."""
+    return int(Path(f"/proc/{pid}/io").read_text().partition("rchar:")[2].split()[0])
+
+
 def _bytes_sent(pid: int) -> int:
     """Return roughly what the host of a process has sent. That is cheap to poll, but omits most headers."""
     return int(Path(f"/proc/{pid}/net/dev").read_text().partition("eth0:")[2].split()[8])
@@ -292,34 +324,44 @@ class _Run:
         elif self._setup.case != "slow":
             os.killpg(self._pids[-1], signal.SIGSTOP if self._setup.case == "stopped" else signal.SIGKILL)
 
-    def send(self) -> Result:
+    def remove_first_copy(self) -> None:
+        """Make the first receiver a new machine."""
+        shutil.rmtree(self._root / "0" / ".covey" / _NAME, ignore_errors=True)
+        (self._root / "0" / _NAME).unlink()
+
+    def send(self, program: Program | None = None) -> Result:
         """Send the source, and check the copies. Raises TimeoutError if a receiver without a fault lacks it."""
         setup = self._setup
         has_fault = setup.case in _FAULT_CASES
         healthy = self._pids[: setup.receivers - has_fault]
         copies = [self._root / str(number) / _NAME for number in range(len(healthy))]
+        had_copies = all(copy.exists() for copy in copies)
         receiver_cpu = sum(map(_cpu_time, healthy))
+        read_before = _bytes_read(healthy[0])
+        journal = self._root / "0" / ".covey" / _NAME / "journal"
+        renaming: list[float] = []
         sent_before = _bytes_sent(self._observer)
         frames_before = self._frame_bytes()
         began = time.monotonic()
         sending_since = began
         memory = 0
-        command = self._program.sender(self.source, self._hosts)
+        command = (program or self._program).sender(self.source, self._hosts)
         pid = _spawn(self._sender, command, self._root / "sender.log", self._stack)
 
         def is_complete() -> bool:
             nonlocal sending_since, has_fault, memory
             sent = _bytes_sent(self._observer) - sent_before
             memory = max(memory, _peak_memory(pid))
+            if journal.exists():
+                renaming.append(_cpu_time(healthy[0]))
             if sent < _FIRST_DATA:
                 sending_since = time.monotonic()
             if has_fault and sent > 300_000 * setup.megabytes:
                 has_fault = False
                 self._cause_fault()
             # A file gets its name when it is complete, but only covey does that for a folder.
-            return _has_ended(pid) or (
-                setup.case not in _FOLDER_CASES and all(copy.exists() for copy in copies)
-            )
+            is_first_file = setup.case not in _FOLDER_CASES and not had_copies
+            return _has_ended(pid) or (is_first_file and all(copy.exists() for copy in copies))
 
         blocking_until(
             is_complete,
@@ -336,6 +378,9 @@ class _Run:
             (sum(map(_cpu_time, healthy)) - receiver_cpu) / len(healthy),
             memory,
             _peak_memory(healthy[0]),
+            _bytes_read(pid),
+            _bytes_read(healthy[0]) - read_before,
+            max(renaming, default=0.0) - min(renaming, default=0.0),
         )
         if any(
             subprocess.run(["diff", "-rq", self.source, copy], capture_output=True).returncode
@@ -404,6 +449,103 @@ def _row(name: str, setup: Setup) -> list[object]:
     ]
 
 
+def _send_again(run: _Run) -> Result:
+    """Send the source until every end has had the chance to remember it, and return the figures of one more run."""
+    run.send()
+    time.sleep(_AGING_TIME)
+    run.send()
+    return run.send()
+
+
+def _large_again(run: _Run, setup: Setup, _program: Program) -> str:
+    result = _send_again(run)
+    size = 1e6 * setup.megabytes
+    return f"the sender reads {result.sender_read / size:.2%}, and the receiver {result.receiver_read / size:.2%}"
+
+
+def _many_again(run: _Run, _setup: Setup, _program: Program) -> str:
+    unchanged = _send_again(run)
+    (run.source / "0" / "0").write_bytes(b"changed")
+    changed = run.send()
+    figures = [f"{one.sender_cpu:.2f} + {one.receiver_cpu:.2f} s" for one in (unchanged, changed)]
+    return f"unchanged: {figures[0]}; one changed: {figures[1]}"
+
+
+def _slow_source(run: _Run, _setup: Setup, program: Program) -> str:
+    run.send()
+    run.remove_first_copy()
+    together = run.send().seconds
+    if not isinstance(program, Covey):
+        return f"{together:.1f} s"
+    run.remove_first_copy()
+    alone = run.send(Covey(["--to", "machine0"])).seconds
+    return f"{together:.1f} s, and {alone:.1f} s with `--to`"
+
+
+def _slow_uplinks(run: _Run, _setup: Setup, _program: Program) -> str:
+    result = run.send()
+    return f"{result.seconds:.1f} s, of which {result.sending_seconds:.1f} s after the first data"
+
+
+def _many_changed(run: _Run, setup: Setup, program: Program) -> str:
+    run.send()
+    _write_source(run.source, setup, changes=1.0)
+    result = run.send()
+    renames = f"{result.renaming_cpu:.1f} s for the renames, and " if isinstance(program, Covey) else ""
+    return f"{renames}{result.receiver_cpu:.1f} s in all"
+
+
+class _Comparison(NamedTuple):
+    """A case of the second table."""
+
+    figure: Callable[[_Run, Setup, Program], str]
+    receivers: int
+    megabits: int
+    megabytes: int
+    files: int = 0
+    needs_disk: bool = False
+
+
+COMPARISONS = {
+    "large-again": _Comparison(_large_again, 1, 1000, 1000, needs_disk=True),
+    "many-again": _Comparison(_many_again, 1, 1000, 50, 50_000, needs_disk=True),
+    "slow-source": _Comparison(_slow_source, 2, 100, 40),
+    "slow-uplinks": _Comparison(_slow_uplinks, 3, 100, 60),
+    "many-changed": _Comparison(_many_changed, 1, 1000, 100, 100_000, needs_disk=True),
+}
+
+
+def _figure(case: str, name: str, arguments: argparse.Namespace) -> str:
+    figure, receivers, megabits, megabytes, files, needs_disk = COMPARISONS[case]
+    setup = Setup(
+        case, receivers, megabits, megabytes, files, arguments.disk if needs_disk else arguments.folder
+    )
+    program: Program = Covey() if name == "covey" else Rsync()
+    try:
+        with ExitStack() as stack:
+            return figure(_Run(program, setup, stack), setup, program)
+    except TimeoutError:
+        return "incomplete"
+
+
+def _print_tables(arguments: argparse.Namespace) -> None:
+    if cases := [case for case in arguments.cases if case in CASES]:
+        _print_row(_HEADINGS)
+        _print_row(["---:"] * len(_HEADINGS))
+        for case, receivers, name in itertools.product(cases, arguments.receivers, arguments.programs):
+            setup = Setup(
+                case, receivers, arguments.link, arguments.megabytes, arguments.files, arguments.folder
+            )
+            _print_row(_row(name, setup))
+        print()
+    if cases := [case for case in arguments.cases if case in COMPARISONS]:
+        _print_row(["case", "program", "result"])
+        _print_row(["---"] * 3)
+        for case, name in itertools.product(cases, arguments.programs):
+            if name != "uftp":
+                _print_row([case, name, _figure(case, name, arguments)])
+
+
 def _print_row(cells: Sequence[object]) -> None:
     print("|", " | ".join(map(str, cells)), "|", flush=True)
 
@@ -413,8 +555,9 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     default = "default: %(default)s"
+    cases = [*CASES, *COMPARISONS]
     parser.add_argument(
-        "--cases", nargs="+", choices=CASES, default=CASES, metavar="CASE", help="default: all"
+        "--cases", nargs="+", choices=cases, default=cases, metavar="CASE", help="default: all"
     )
     parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=[*PROGRAMS], help=default)
     parser.add_argument("--receivers", type=int, nargs="+", default=[5], help=default)
@@ -424,22 +567,16 @@ def main() -> None:
     )
     parser.add_argument("--files", type=int, default=6000, help=f"the files in a folder; {default}")
     parser.add_argument("--folder", default="/dev/shm", help=f"where all copies are stored; {default}")
+    parser.add_argument("--disk", default="/var/tmp", help=f"the same for cases that need a disk; {default}")
     arguments = parser.parse_args()
     for name in {"uftp", "rsync"}.intersection(arguments.programs):
         if shutil.which(name) is None:
             parser.error(f"{name} is missing; run `apt install {name}`, or choose others with --programs")
-    _print_row(_HEADINGS)
-    _print_row(["---:"] * len(_HEADINGS))
     with tempfile.TemporaryDirectory() as folder:
         os.environ["COVEY_SECRET_FILE"] = f"{folder}/secret"
         covey.Secret.generate().save(f"{folder}/secret")
-        for case, receivers, name in itertools.product(
-            arguments.cases, arguments.receivers, arguments.programs
-        ):
-            setup = Setup(
-                case, receivers, arguments.link, arguments.megabytes, arguments.files, arguments.folder
-            )
-            _print_row(_row(name, setup))
+        os.environ["XDG_STATE_HOME"] = f"{folder}/state"
+        _print_tables(arguments)
 
 
 if __name__ == "__main__":
