@@ -191,6 +191,15 @@ def _member_file(certificate: Certificate) -> str:
     return os.path.join(_MEMBERS, key_id(certificate.curve_key).hex())
 
 
+def read_mesh(folder: str) -> str:
+    """Return the name of an authority's mesh, which needs no passphrase. Raises KeyFileError."""
+    path = os.path.join(folder, SIGNING_KEY_FILE)
+    try:
+        return parse_zpl(read_key_file(path, secret=True, mark="kept"))["metadata/mesh"]
+    except (KeyError, ValueError) as error:
+        raise KeyFileError(path, "not the key of an authority") from error
+
+
 def read_keys(folder: str, passphrase: PassphraseSource | None) -> tuple[str, Signer, bytes]:
     """Return an authority's mesh, signer and announcement secret. Raises KeyFileError or WrongPassphrase."""
     path = os.path.join(folder, SIGNING_KEY_FILE)

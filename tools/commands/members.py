@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 import click
 
 from covey.mesh.roster.keeper import short
 from covey.security.roster.core import Entry
-from covey.tools.advice import printable
 from covey.tools.certificates import date
 from covey.tools.nodes import incomplete_text
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
-from covey.tools.output import write_json, write_line, write_notice
+from covey.tools.output import write_json, write_notice, write_table
+from covey.tools.roster.authority import list_certified
+from covey.tools.roster.held_authority import held_authority
+from covey.tools.roster.pinned import refuse_pinned_keys
 from covey.tools.roster.survey import HERE, Survey, describe_programs, host_of, listed_node, take_survey
 from covey.tools.signals import run_interruptible
 
@@ -27,7 +28,12 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
 
     Each account is one entry. If several have the same name, the table also shows their IDs. After a removal, it marks
     the machines that have not confirmed it.
+
+    In a mesh with an authority, run this on the machine that holds it; --authority DIR may name its folder.
     """
+    refuse_pinned_keys(options)
+    if (authority := held_authority(options)) is not None:
+        return list_certified(authority, wait, as_json=as_json)
     node = listed_node(options)
 
     async def show() -> int:
@@ -46,14 +52,6 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
         return 0
 
     return run_interruptible(show)
-
-
-def write_table(rows: Sequence[Sequence[str]]) -> None:
-    """Print rows in aligned columns."""
-    cells = [[printable(cell) for cell in row] for row in rows]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    for row in cells:
-        write_line("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
 
 def _fields(survey: Survey, entry: Entry) -> dict[str, Any]:

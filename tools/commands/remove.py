@@ -22,6 +22,9 @@ from covey.tools.options import (
 )
 from covey.tools.output import write_json, write_line, write_notice, write_progress
 from covey.tools.roster import removal
+from covey.tools.roster.authority import remove_certified
+from covey.tools.roster.held_authority import held_authority
+from covey.tools.roster.pinned import refuse_pinned_keys
 from covey.tools.roster.plan import Plan
 from covey.tools.roster.survey import (
     Survey,
@@ -52,7 +55,13 @@ def command(
     All other listed machines get a new secret: running ones at once, and the rest when they return. Calls that are
     running fail, and MQTT passwords change. The exit status is 1 if a running program has not switched, or if no other
     machine has heard of the removal yet.
+
+    In a mesh with an authority, run this on the machine that holds it; --authority DIR may name its folder. The command
+    revokes each MACHINE, and publishes the revocation if this machine is a member. Nobody else's keys change.
     """
+    refuse_pinned_keys(options, names)
+    if (authority := held_authority(options)) is not None:
+        return remove_certified(authority, names, wait, yes=yes, as_json=as_json)
     node = listed_node(options, advice=replacement_steps(options))
 
     async def remove() -> int:
@@ -76,7 +85,7 @@ def command(
                 await _confirm(f"Remove {plan.names(plan.removed)}?")
                 # Programs may have started while the user was reading.
                 survey = Survey(node, survey.listing)
-            busy = [member.name for member in node._running.discovery.busy.unmet()]
+            busy = [member.name for member in node._running.discovery.absent.busy(lambda _member: True)]
             write_progress("telling the members")
             spread = await removal.remove(survey, plan.removed)
         _report(survey, plan, spread, options, as_json=as_json)

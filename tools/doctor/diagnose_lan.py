@@ -103,7 +103,7 @@ def _nodes(facts: LanFacts, mesh: str, *, is_open: bool, has_keys: bool, pairing
         verdict = Verdict.NOTE if kind == "open" and not is_open else Verdict.WARNING
         same = (node for node in nodes if node.kind == kind)
         for text, remedy in foreign_nodes(same, mesh, is_open=is_open, has_keys=has_keys, pairing=pairing):
-            yield Finding("neighbours", verdict, text, f"if they should be in this mesh, {remedy}")
+            yield Finding("neighbours", verdict, text, f"in case they belong to this mesh: {remedy}")
     if not nodes and facts.arp_replies and not any(facts.arp_replies.values()):
         text = "no node was heard, and none of the known hosts on this LAN answers ARP: "
         remedy = "check the cable, the VLAN of the switch port, and client isolation on the access point"

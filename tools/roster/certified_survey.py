@@ -1,0 +1,76 @@
+"""Finds out which members of an authority's mesh are running, and which revocation list they use."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+
+from covey.mesh.environment import MeshOptions
+from covey.mesh.headers import list_number_in
+from covey.mesh.peer import Peer
+from covey.security.trust.certificate import RevocationList
+from covey.tools import nodes
+from covey.tools.signals import run_interruptible
+from covey.util import timeouts
+from covey.util.values import Value
+
+from .survey import host_of
+
+
+class Survey(Value):
+    """What one short-lived node has seen."""
+
+    own_key: bytes
+    peers: dict[bytes, list[Peer]]
+    """The running programs, by their machine's key."""
+    revocations: RevocationList
+    """The newest list that this machine or a peer has."""
+    missing: str
+    """Names the programs that run but have not answered; empty if there are none."""
+
+    def addresses(self, key: bytes) -> list[str]:
+        """Return the addresses at which the programs of a member run."""
+        return sorted({host_of(peer) for peer in self.peers.get(key, ())})
+
+    def has_list(self, key: bytes, number: int) -> bool:
+        """Whether every running program of a member had the list `number`, or a later one, when it was met."""
+        return all(list_number_in(peer.headers) >= number for peer in self.peers.get(key, ()))
+
+
+def survey(options: MeshOptions, wait: float, *, stay: float = 0.0) -> Survey:
+    """Meet the running members. That also gives this machine's revocation list to those that lack it.
+
+    Args:
+        stay: seconds for which to stay connected afterwards, so that the list spreads.
+    """
+    node = nodes.open_node(options, explains_itself=True)
+    found: list[Survey] = []
+
+    async def look() -> int:
+        async with node:
+            chosen_wait = 0.0 if isinstance(wait, timeouts.Default) else wait
+            await asyncio.gather(
+                asyncio.sleep(chosen_wait), nodes.wait_until_complete(node, wait), nodes.look_for_busy(node)
+            )
+            await nodes.wait_for_slow_link(node)
+            await nodes.wait_for_announced(node)
+            peers = defaultdict(list)
+            for peer in node.peers():
+                peers[peer.public_key or b""].append(peer)
+            await asyncio.sleep(stay)
+            trust = node._config.trust
+            assert trust is not None
+            assert node.public_key is not None
+            missing = (
+                nodes.incomplete_text(node)
+                if node._running.discovery.absent.busy(lambda _member: True)
+                else ""
+            )
+            found.append(
+                Survey(node.public_key, dict(peers), RevocationList.decode(trust.list_data), missing)
+            )
+        return 0
+
+    if status := run_interruptible(look):
+        raise SystemExit(status)
+    return found[0]
