@@ -41,7 +41,7 @@ def test_systemd_accepts_the_unit(tmp_path, path):
 
 
 def test_the_commands_with_a_path_exist():
-    lines = re.findall(r"/bin/(covey [a-z].*)", PAGE)
+    lines = re.findall(r"/bin/(covey [a-z][^`\n]*)", PAGE)
     assert len(lines) >= 5
     assert [word for line in lines for word in unknown_words(line)] == []
 

@@ -1,4 +1,4 @@
-"""Follows the walkthrough of docs/authority.md, command by command."""
+"""Follows an authority's part of docs/membership.md, command by command."""
 
 from __future__ import annotations
 
@@ -17,16 +17,34 @@ from tests.lan.program import Completed, Program
 
 pytestmark = pytest.mark.lan
 
-GUIDE = Path(__file__).parents[3] / "docs" / "authority.md"
+GUIDE = Path(__file__).parents[3] / "docs" / "membership.md"
 _LINE = re.compile(r"^(owner|kitchen|cellar)\$ (.+)$", re.M)
 TYPIST = Path(__file__).parents[1] / "programs" / "typist.py"
 _PASSPHRASE = ("Passphrase for", "correct horse")
 PROMPTS = {
     "authority new": ("New passphrase for", "correct horse", "Repeat for confirmation", "correct horse"),
     "join approve": ("Does the machine show the same words?", "y", *_PASSPHRASE),
-    "authority revoke": _PASSPHRASE,
+    "covey remove": (*_PASSPHRASE, "Remove cellar?", "y"),
 }
 """The prompts that the owner sees, and the replies."""
+SETUP = """
+owner$ covey authority new lab
+cellar$ covey join request --mesh lab > request
+owner$ scp cellar:request cellar.request
+owner$ covey join approve cellar.request --name cellar
+owner$ scp cellar.request.membership cellar:membership
+cellar$ covey join accept membership
+"""
+USE = """
+cellar$ covey sub temp/ --count 1 --mesh lab &
+kitchen$ covey agent --mesh lab --json &
+kitchen$ covey pub temp/oven 180 --mesh lab
+kitchen$ covey serve oven --mesh lab -- tr a-z A-Z &
+cellar$ covey call oven heat --mesh lab
+kitchen$ covey pub alarm fire --mesh lab
+kitchen$ covey serve safe --mesh lab -- cat
+"""
+"""Commands between the guide's joining and its removal."""
 REFUSALS = {
     ("kitchen", "pub", "alarm"): "publish on temp/**, not 'alarm'",
     ("kitchen", "serve", "safe"): "offer services oven, not 'safe'",
@@ -81,12 +99,12 @@ class Story:
     async def run(self, name: str, command: str) -> Completed | Program:
         """Run a command of the guide on its machine; one that ends in & is left running.
 
-        The owner answers all prompts, including the comparison of the words that `--yes` would skip.
+        The owner answers all prompts.
         """
         host = self.hosts[name]
         if command.endswith("&"):
             return await host.start(self._script(name, "exec " + command.removesuffix("&")))
-        script = self._script(name, command.replace(" --yes", ""))
+        script = self._script(name, command)
         typed = [word for prompt in PROMPTS if prompt in command for word in PROMPTS[prompt]]
         if typed:
             script = [sys.executable, str(TYPIST), *typed, "--", *script]
@@ -95,9 +113,9 @@ class Story:
 
 
 async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tmp_path: Path) -> None:
-    commands = _LINE.findall(GUIDE.read_text())
-    counts = [len([1 for host, _ in commands if host == name]) for name in ("owner", "kitchen", "cellar")]
-    assert counts == [9, 8, 5]
+    joining, heading, removing = GUIDE.read_text().partition("## List and remove machines")
+    commands = _LINE.findall(f"{SETUP}{joining}{USE}{heading}{removing}cellar$ covey peers --mesh lab")
+    assert [len(_LINE.findall(text)) for text in (joining, removing)] == [5, 3]
     network = lan(["owner", "kitchen", "cellar"])
     story = Story(tmp_path, {host.name: host for host in network.hosts})
     running: dict[str, Program] = {}
@@ -117,7 +135,9 @@ async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tm
             elif verb == "serve":
                 assert (await done.readline()).endswith(" serves oven in mesh lab")
             continue
-        assert done.status == (2 if refusal else 0), (command, done.output, done.errors)
+        # The owner is no member, so its removal is not in effect yet.
+        status = 1 if verb == "remove" else 0
+        assert done.status == (2 if refusal else status), (command, done.output, done.errors)
         assert not refusal or done.errors == f"covey: this node's certificate permits it to {refusal}\n"
         if "join request" in command:
             words[name] = _words(done.errors)
