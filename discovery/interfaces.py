@@ -268,8 +268,6 @@ def _classify(interface: Interface, role: Role, pins: Sequence[str]) -> Candidat
         return Candidate(interface, is_used=False, reason=problem, role=role)
     can_broadcast = interface.has(Flag.BROADCAST) and interface.broadcast
     reason = "is up and can broadcast" if can_broadcast else "is up and can multicast"
-    if not interface.has_carrier:
-        reason = "is up, but has no link: check its cable or its Wi-Fi"
     return Candidate(interface, is_used=True, reason=reason, role=role)
 
 

@@ -191,6 +191,8 @@ async def test_the_headline_names_the_machine_that_has_lost_its_link(lan, browse
         assert await page.run(TROUBLES) == []
         assert await page.run(TOO_WIDE) == []
         await keep_picture(page, "cut-off")
+        await page.run("location.hash = 'interfaces'")
+        await shows(page, "tbody", "has no link")
         first.heal()
         await shows(page, "#verdict", "All 4 nodes are healthy")
 
