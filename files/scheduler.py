@@ -181,6 +181,7 @@ class _Supply:
         self, responsive: list[Receiver], is_overdue: Callable[[_RunningJob], bool], now: float
     ) -> None:
         self.load = Counter[UUID]()
+        self._now = now
         # On Wi-Fi, a block that is passed on would cross the air twice.
         relays = [one for one in responsive if not one.is_on_wifi]
         # A machine that has few blocks passes on what it can, to spare those that have many.
@@ -219,8 +220,14 @@ class _Supply:
 
     def free_relays(self, avoided: Collection[UUID]) -> list[Receiver]:
         """Return the other relays that have a free slot, the least busy first."""
-        free = (one for uuid, one in self.relays.items() if self.load[uuid] < SLOTS and uuid not in avoided)
+        free = (one for uuid, one in self.relays.items() if uuid not in avoided and self._has_slot(one))
         return sorted(free, key=lambda one: self.load[one.uuid])
+
+    def _has_slot(self, relay: Receiver) -> bool:
+        if relay.as_relay.at(self._now):
+            return self.load[relay.uuid] < SLOTS
+        # A relay is tried with one job, because a slow uplink that is full also slows what that machine receives.
+        return not self.load[relay.uuid] and self.slowest.get(relay.uuid, inf) > _FIRST_PACE
 
 
 class Scheduler:
@@ -318,11 +325,13 @@ class Scheduler:
         load = supply.load[self._sender]
         if not self.is_sender_free:
             return inf
+        typical = median_low(self._sender_paces or [inf])
         if pace := receiver.measured_pace(self._sender, now):
-            return pace * _crowding(load + 1)
+            # The machine's own link may have set its pace, and only the sender's gets crowded.
+            return max(pace, min(pace, typical) * _crowding(load + 1))
         if any(job.source == self._sender for job in receiver.jobs.values()):
             return inf
-        return 0.0 if load < SLOTS else median_low(self._sender_paces or [inf]) * _crowding(load + 1)
+        return 0.0 if load < SLOTS else typical * _crowding(load + 1)
 
     def _cancel_hopeless(self, receiver: Receiver, typical: float, now: float) -> None:
         for number, job in receiver.jobs.items():
@@ -368,8 +377,9 @@ class Scheduler:
         """Yield each free source with what it should supply, the best first."""
         paces = receiver.paces(now)
         for uuid, relay in supply.relays.items():
-            if uuid not in paces and relay is not receiver:
-                paces[uuid] = relay.as_relay.at(now) or supply.slowest.get(uuid, 0.0)
+            if relay is not receiver and not receiver.measured_pace(uuid, now):
+                for_others = relay.as_relay.at(now) or supply.slowest.get(uuid, 0.0)
+                paces[uuid] = max(paces.get(uuid, 0.0), for_others)
         slow = {uuid for uuid, pace in paces.items() if pace > slow_pace and uuid != self._sender}
         shunned = {uuid for uuid, until in receiver.shunned.items() if until > now}
 

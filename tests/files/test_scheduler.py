@@ -123,9 +123,9 @@ def test_the_sender_supplies_each_block_once_although_the_receivers_have_faster_
         pytest.param(2, 1, (0.01, 1), 1.2, 0.03, id="the sender is slow"),
         pytest.param(3, 2, (0.01, 0.05, 1), 1.3, 0.03, id="only one of three sources is fast"),
         pytest.param(3, 0, (10, *[0.1] * 3), 1.2, 3.3, id="all uplinks are slow"),
-        pytest.param(8, 0, (10, *[0.1] * 8), 1.5, 8.5, id="many uplinks are slow"),
+        pytest.param(8, 0, (10, *[0.1] * 8), 1.3, 8.5, id="many uplinks are slow"),
         pytest.param(5, 0, (1, 0.1), 1.5, 1.4, id="one uplink is slow"),
-        pytest.param(20, 0, (1, *[0.1] * 20), 8, 8, id="slow uplinks together are faster than the sender"),
+        pytest.param(10, 0, (1, *[0.1] * 10), 6, 6, id="slow uplinks together are faster than the sender"),
     ],
 )
 def test_sources_are_chosen_by_their_pace(count, complete, uplinks, most_copies, most_sent):
