@@ -105,6 +105,13 @@ def copy_path(id_: bytes) -> str:
     return state_path("members", id_.hex(), MEMBER_FILE)
 
 
+def discard_copy(id_: bytes) -> None:
+    """Delete this user's copy of a record, if there is one."""
+    with suppress(OSError):
+        os.unlink(copy_path(id_))
+        os.rmdir(os.path.dirname(copy_path(id_)))
+
+
 def read_records(secret_path: str, *, checks_permissions: bool = True) -> list[MemberRecord]:
     """Return the record beside a secret's file, and then this user's copy, as far as they exist.
 

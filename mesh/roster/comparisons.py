@@ -6,7 +6,6 @@ import asyncio
 import os
 import random
 import socket
-from contextlib import suppress
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -39,7 +38,7 @@ _JITTER_PER_PEER = 0.02
 _MAX_ACCEPTED = 128
 """The most comparisons that others have begun. Any host can begin one, so the oldest makes room."""
 _MAX_CALLS = 3
-"""The most connections that this node opens at once. All members answer a returning node, and one is enough."""
+"""The most calls at once to one host, or for one tie. All members answer a returning node, and one is enough."""
 _MAX_PLACES = 256
 _ATTEMPTS = 3
 _FIRST_PAUSE = 1.0
@@ -54,17 +53,20 @@ class Comparisons:
     def __init__(self, keeper: RosterKeeper) -> None:
         self._keeper = keeper
         self._now = asyncio.get_running_loop().time
+        self.whispers_heard = 0
+        """Counts the messages of the comparisons that this node has with peers, which shows their progress."""
         self._links: dict[tuple[UUID, bytes], WhisperLink] = {}
         self._accepted: dict[asyncio.Task[bool], None] = {}
         self._following: asyncio.Task[None] | None = None
         self._compared: BoundedTable[UUID, tuple[str, str]] = BoundedTable(MAX_NODES)
         """The digests of each peer and of this node at their last comparison. The same pair is not compared again."""
-        self._wanted: dict[_Address, bytes | None] = {}
-        """The addresses to call, each with the tie in its notice; None for a hub."""
-        self._calling: set[_Address] = set()
+        self._calling: dict[_Address, bytes | None] = {}
+        """The addresses that are being called or have just been, each with the tie in its notice; None for a hub."""
+        self._connected: set[_Address] = set()
+        """Those with a call in progress."""
+        self._wanted_again: set[_Address] = set()
         self._pauses: BoundedTable[_Address, tuple[bytes, float]] = BoundedTable(_MAX_PLACES)
         """This node's tie after its last call to each address, and the pause that followed."""
-        self._slots = asyncio.Semaphore(_MAX_CALLS)
 
     @property
     def _is_new(self) -> bool:
@@ -118,13 +120,15 @@ class Comparisons:
             self._admit(self._begin_whispers(uuid, tag, is_caller=False))
         if (link := self._links.get((uuid, tag))) is None:
             return
+        self.whispers_heard += 1
         if head[-1] == Step.END:
             link.end()
         else:
             link.put(message)
 
     def peer_exited(self, uuid: UUID) -> None:
-        """End the comparisons with a peer."""
+        """End the comparisons with a peer. If it returns, they are tried again."""
+        self._compared.pop(uuid, None)
         for (other, _), link in self._links.items():
             if other == uuid:
                 link.end()
@@ -173,18 +177,21 @@ class Comparisons:
     def call(self, host: str, port: int, tie: bytes | None) -> None:
         """Compare lists with the node at an address, unless this node gets the secret with that tie first."""
         address = host, port
-        if address not in self._calling and len(self._calling) >= _MAX_PLACES:
+        if address in self._calling:
+            self._wanted_again.add(address)
+            self._calling[address] = tie
             return
-        self._wanted[address] = tie
-        if address not in self._calling:
-            self._calling.add(address)
+        alike = [other for other in self._connected if other[0] == host or self._calling.get(other) == tie]
+        if len(alike) < _MAX_CALLS and len(self._calling) < _MAX_PLACES:
+            self._calling[address] = tie
             self._keeper.spawn(self._keep_calling(address, self._start_call(address)))
 
     def _start_call(self, address: _Address) -> asyncio.Task[bool]:
-        tie = self._wanted.pop(address)
         # A short command must not end before it has caught up. An empty tie shows that the other node is behind.
-        may_be_behind = tie != b"" and self._is_new and address not in self._pauses
-        task = self._keeper.spawn(self._call(address, tie), is_urgent=may_be_behind)
+        may_be_behind = self._calling[address] != b"" and self._is_new and address not in self._pauses
+        task = self._keeper.spawn(self._call(address), is_urgent=may_be_behind)
+        self._connected.add(address)
+        task.add_done_callback(lambda _: self._connected.discard(address))
         if may_be_behind:
             ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             task.add_done_callback(lambda _: ended.set_result(None))
@@ -197,27 +204,26 @@ class Comparisons:
         try:
             while True:
                 failures = 0 if await call else failures + 1
-                if 0 < failures < _ATTEMPTS:
-                    self._wanted.setdefault(address, None)
                 tie, pause = self._pauses.get(address, (None, 0.0))
                 pause = min(2 * pause, _MAX_PAUSE) if tie == self._tie else _FIRST_PAUSE
                 self._pauses[address] = self._tie, pause
                 await asyncio.sleep(pause)
-                if address not in self._wanted:
+                if address not in self._wanted_again and not 0 < failures < _ATTEMPTS:
                     return
+                self._wanted_again.discard(address)
                 call = self._start_call(address)
         finally:
-            self._calling.discard(address)
+            del self._calling[address]
 
-    async def _call(self, address: _Address, tie: bytes | None) -> bool:
-        async with self._slots:
-            if tie == self._tie or not self._keeper.is_member:
-                return True
-            with suppress(OSError):
-                async with timers.timeout(_CONNECT_TIMEOUT):
-                    sock = await connect((await lookup(*address))[0], COMPARE_HEAD)
-                return await self._converse(SocketLink(sock), address, is_caller=True)
+    async def _call(self, address: _Address) -> bool:
+        if self._calling.get(address) == self._tie or not self._keeper.is_member:
+            return True
+        try:
+            async with timers.timeout(_CONNECT_TIMEOUT):
+                sock = await connect((await lookup(*address))[0], COMPARE_HEAD)
+        except OSError:
             return False
+        return await self._converse(SocketLink(sock), address, is_caller=True)
 
     async def _converse(self, link: Link, other: object, *, is_caller: bool) -> bool:
         try:

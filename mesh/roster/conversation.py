@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from covey.errors import ProtocolError
 from covey.security.member_record import MemberRecord
 from covey.security.roster.channel import MAX_HANDSHAKE_SIZE, MAX_SEALED_SIZE, Channel
 from covey.security.roster.core import Entry, Listing, Roster, encode
-from covey.security.roster.store import listing_in
+from covey.security.roster.store import Change, listing_in
 from covey.util.native import to_thread
 
 if TYPE_CHECKING:
@@ -19,10 +22,12 @@ if TYPE_CHECKING:
 _MAX_TURNS = 4
 """Two turns suffice, unless a list changes meanwhile."""
 _NO_NEWS = b""
+_SMALL_SIZE = 32_768
+"""Bytes of a list or a chain that take about a millisecond. Larger ones are handled in a thread."""
 
 
 async def converse(keeper: RosterKeeper, link: Link, *, is_caller: bool) -> None:
-    """Compare lists, and store the result. When this returns, the other end has merged this node's list.
+    """Compare lists, and store the result. When this returns, the other end has this node's removals.
 
     Raises:
         CoveyError: either end has no entry in the same list, or a message is invalid.
@@ -33,27 +38,47 @@ async def converse(keeper: RosterKeeper, link: Link, *, is_caller: bool) -> None
         raise ProtocolError("this node is no member")
     channel = Channel(record, keeper.mesh, os.urandom, is_caller=is_caller)
     await _shake_hands(channel, link, is_caller=is_caller)
-    listing = await to_thread(listing_in, record)
-    await link.send(channel.seal(encode(listing.roster.chain(listing.id))))
-    chain = channel.open_chain(await link.receive(MAX_SEALED_SIZE))
+    size = len(record.roster)
 
-    view = await to_thread(_view, listing, chain)
+    async def compute[*A, T](function: Callable[[*A], T], *arguments: *A) -> T:
+        return function(*arguments) if size <= _SMALL_SIZE else await to_thread(function, *arguments)
+
+    async def receive() -> bytes:
+        nonlocal size
+        sealed = await link.receive(MAX_SEALED_SIZE)
+        size = max(size, len(sealed))
+        return sealed
+
+    listing = await compute(listing_in, record)
+    await link.send(channel.seal(encode(listing.roster.chain(listing.id))))
+    chain = channel.open_chain(await receive())
+
+    async def send(content: bytes) -> None:
+        await link.send(channel.seal(content))
+
     sent = None
     if is_caller:
-        sent = view
-        await link.send(channel.seal(view))
+        sent = await compute(_view, listing, chain)
+        await send(sent)
     for _ in range(_MAX_TURNS):
-        heard = channel.open(await link.receive(MAX_SEALED_SIZE))
+        heard = channel.open(await receive())
         if heard == _NO_NEWS:
             return
-        if heard != view:
-            listing = await _merge(keeper, record, chain, heard, link.switch_delay)
-            view = await to_thread(_view, listing, chain)
-        if view in (heard, sent, _NO_NEWS):
-            await link.send(channel.seal(_NO_NEWS))
+        theirs = await compute(Roster.decode, heard)
+        hear = partial(Listing.hearing, chain=chain, theirs=theirs, random=os.urandom)
+        agrees = await compute(listing.roster.agrees_with, theirs)
+        if agrees:
+            # Only confirmations can differ. `covey remove` gets one from every member, so they are stored together.
+            keeper.update_soon(hear)
+        elif not listing.roster.is_ahead_of(theirs):
+            listing = await _merge(keeper, record, hear, link.switch_delay)
+        view = _NO_NEWS if agrees and sent is not None else await compute(_view, listing, chain)
+        if view in (sent, _NO_NEWS):
+            with suppress(EOFError, OSError):  # The other end may have switched to its new secret already.
+                await send(_NO_NEWS)
             return
         sent = view
-        await link.send(channel.seal(view))
+        await send(view)
     raise ProtocolError("the lists of members keep changing")
 
 
@@ -72,12 +97,7 @@ def _view(listing: Listing, chain: tuple[Entry, ...]) -> bytes:
     return encode(listing.roster.view_for(chain)) if listing.is_member else _NO_NEWS
 
 
-async def _merge(
-    keeper: RosterKeeper, record: MemberRecord, chain: tuple[Entry, ...], heard: bytes, switch_delay: float
-) -> Listing:
-    def hear(listing: Listing) -> Listing:
-        return listing.hearing(chain, Roster.decode(heard), os.urandom)
-
+async def _merge(keeper: RosterKeeper, record: MemberRecord, hear: Change, switch_delay: float) -> Listing:
     outcome = await keeper.update(hear, switch_delay=switch_delay)
     if outcome is None or outcome.record.origin != record.origin:
         raise ProtocolError("this node's secret was replaced")

@@ -15,11 +15,12 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Coroutine, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
-from covey.errors import CoveyError
+from covey.errors import CoveyError, ProtocolError
 from covey.security.member_record import NOTICE_MAGIC, MemberRecord
 from covey.security.secret import Secret
 from covey.util.logs import get_logger
@@ -32,6 +33,7 @@ from ..pairing import removal_advice
 if TYPE_CHECKING:
     from covey.discovery.beacon.udp import Datagram
     from covey.discovery.sighting import Place
+    from covey.security.roster.core import Listing
     from covey.security.roster.store import Change, Outcome
     from covey.transports.lookup import SocketAddress
 
@@ -86,6 +88,7 @@ class RosterKeeper:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._urgent: set[asyncio.Task[Any]] = set()
         self._updating = asyncio.Lock()
+        self._deferred: list[Change] = []
         self._is_refresh_due = False
         self._switch_timer = EarliestTimer(self.switch)
         self._retry_timer = EarliestTimer(self._refresh_soon)
@@ -157,13 +160,21 @@ class RosterKeeper:
         Raises:
             CoveyError: `change` has failed, or the files cannot be read.
         """
-        from covey.security.roster.store import unchanged, update, update_with_machine
+        from covey.security.roster.store import update, update_with_machine
+
+        def change_all(listing: Listing) -> Listing:
+            for deferred in batch:
+                with suppress(ProtocolError):
+                    listing = deferred(listing)
+            return listing if change is None else change(listing)
 
         def change_files(path: str, known: MemberRecord | None) -> Outcome | None:
-            outcome = update(path, change or unchanged, known, must_store=must_store)
+            outcome = update(path, change_all, known, must_store=must_store)
             return outcome and update_with_machine(path, self.mesh, outcome)
 
         async with self._updating:
+            batch = self._deferred
+            self._deferred = []
             outcome = await to_thread(change_files, self.trust.secret.path, self.record)
             # The user may have replaced the secret meanwhile.
             if outcome is None or self.record is None or outcome.record.origin != self.record.origin:
@@ -179,6 +190,11 @@ class RosterKeeper:
                 self.switch()
         return outcome
 
+    def update_soon(self, change: Change) -> None:
+        """Apply a change with the next update, and ignore it if it fails."""
+        self._deferred.append(change)
+        self._refresh_soon()
+
     def switch(self) -> None:
         """Use the list's secret now."""
         self._switch_timer.reset()
@@ -186,7 +202,9 @@ class RosterKeeper:
         if record is None or not self._must_switch or self._is_stopped:
             return
         self._must_switch = False
-        if self.trust.switch_to(Secret.read(record.secret, "the list of members"), self._listener):
+        has_switched = self.trust.switch_to(Secret.read(record.secret, "the list of members"), self._listener)
+        self._use(record)
+        if has_switched:
             self.connections.restart_settling()
             self._notices.broadcast()
 
@@ -223,7 +241,9 @@ class RosterKeeper:
         self.record = record
         if record is not None and not record.is_member:
             self._warn(removal_advice(self.mesh))
-        if record is None and HEADER_MEMBER not in self._announced_headers():
+        has_no_header = record is None and HEADER_MEMBER not in self._announced_headers()
+        # A new digest would make all peers call this node, which is about to drop them.
+        if has_no_header or self._must_switch:
             return
         self.connections.set_hello_header(HEADER_MEMBER, self.headers.get(HEADER_MEMBER, ""))
         self._compare_if_different(self.digests)
@@ -283,7 +303,9 @@ class RosterKeeper:
 
     def _compare_if_different(self, digests: Mapping[UUID, str]) -> None:
         record = self.record
-        if record is not None and record.is_member and set(digests.values()) - {short(record.digest)}:
+        if record is None or not record.is_member or self._must_switch:
+            return
+        if set(digests.values()) - {short(record.digest)}:
             self.comparisons.follow_peers()
 
     def handle_whisper(self, event: Whisper) -> bool:

@@ -151,6 +151,14 @@ class Roster(Value, array_like=True, dict=True):
         """Differs between lists that must be compared. Confirmations do not count, or each would wake all nodes."""
         return _hash(encode((sorted(self.by_id), sorted(self.removal_ids), self.tie)))
 
+    def agrees_with(self, other: Roster) -> bool:
+        """Whether two lists differ at most in their confirmations."""
+        return self.digest == other.digest
+
+    def is_ahead_of(self, other: Roster) -> bool:
+        """Whether another list lacks a removal, and has no entry or removal that this one lacks."""
+        return other.removal_ids < self.removal_ids and other.by_id.keys() <= self.by_id.keys()
+
     def has_stored(self, entry: Entry) -> bool:
         """Whether a member is known to have all removals in its own file, as it has if it was paired after them."""
         return entry.id in self.stored or self.removal_ids.issubset(entry.knew)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -20,7 +21,7 @@ from covey.util.values import Value
 
 from ..curve.keys import CurveKeys
 from ..member_files import SECRET_FILE, is_folder_name, system_store
-from ..member_record import MemberRecord, copy_path, member_path, read_records
+from ..member_record import MemberRecord, copy_path, discard_copy, member_path, read_records
 from ..secret import Secret, read_secret_file
 from ..sodium import public_key_of
 from .core import Listing, Roster, encode, union
@@ -45,6 +46,7 @@ def unchanged(listing: Listing) -> Listing:
     return listing
 
 
+@lru_cache(2)  # `covey remove` compares the same list with every member.
 def listing_in(record: MemberRecord) -> Listing:
     """Decode the list in a record. Raises ProtocolError if it is malformed."""
     keys = CurveKeys(public_key_of(record.private_key), record.private_key)
@@ -132,6 +134,8 @@ def save_new(path: str, listing: Listing, former: MemberRecord | None = None) ->
     if record.removals:
         with suppress(KeyFileError):
             record.write(copy_path(record.id))
+    if former is not None:
+        discard_copy(former.id)
 
 
 def record_of(listing: Listing, former: list[MemberRecord]) -> MemberRecord:
@@ -167,7 +171,8 @@ def _store(path: str, listing: Listing, former: list[MemberRecord], on_disk: lis
     except KeyFileError as failure:
         error = failure
         record = record_of(listing.confirming(is_stored=False), [record, *former])
-    has_copy = record in on_disk[1:]
+    # A copy that only guards against a restore need not follow each confirmation.
+    has_copy = any(copy == record or (error is None and copy.digest == record.digest) for copy in on_disk[1:])
     if not has_copy and (error is not None or record.removals):
         with suppress(KeyFileError):
             record.write(copy_path(record.id))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -10,6 +11,8 @@ import click
 from covey.endpoint import parse_tcp
 from covey.mesh.headers import HEADER_MQTT
 from covey.mesh.roster.keeper import short
+from covey.security.member_files import SECRET_FILE, is_folder_name, stores
+from covey.security.member_record import MEMBER_FILE
 from covey.security.roster.core import Entry
 from covey.tools.advice import printable
 from covey.tools.nodes import incomplete_text
@@ -83,7 +86,8 @@ class Plan:
         if copied := self._copied():
             raise _refusal(
                 f"the key of {self.names(copied)} is also in use on the machine to be removed, which would so get the "
-                "new secret. Remove that entry too, from another machine if necessary, and pair its own machine again"
+                "new secret. Remove that entry too, from another machine if necessary, and pair its own machine "
+                f"again; or do without the list. {replacement_steps(self._options)}"
             )
         if self._removes_only_seed():
             raise _refusal(
@@ -130,7 +134,8 @@ class Plan:
         """Yield what the user must know before the removal."""
         survey = self._survey
         yield f"to be removed: {', '.join(map(_full_name, self.removed))}"
-        yield f"staying: {self.names(self.staying)}; any other machine is cut off, and must be paired again"
+        yield f"staying: {self.names(self.staying)}"
+        yield "any other machine is cut off too, and may admit the removed one until it is paired again"
         gone = {entry.id for entry in self.removed}
         if invited := [entry for entry in self.staying if entry.inviter in gone]:
             yield f"invited by a machine that is being removed, and staying: {self.names(invited)}"
@@ -144,6 +149,8 @@ class Plan:
                 yield f"{self.names([entry])} runs at {' and '.join(hosts)}; every copy of its folder stays a member"
         if survey.unlisted:
             yield f"not listed, and cut off: {describe_programs(survey.unlisted)}"
+        for folder in _unlisted_folders(self._options.mesh):
+            yield f"the membership in {folder} is not listed, and keeps its secret until you pair it again"
         if brokers := [peer for peer in survey.node.peers() if HEADER_MQTT in peer.headers]:
             yield f"brokers whose MQTT and HTTP clients are disconnected: {describe_programs(brokers)}"
         if incomplete := incomplete_text(survey.node):
@@ -162,6 +169,15 @@ class Plan:
             for entry in self.staying
             if entry.machine.name in names or lost.intersection(self._survey.hosts(entry))
         ]
+
+
+def _unlisted_folders(mesh: str) -> Iterator[str]:
+    """Yield the folders of this machine's memberships that have a secret, but no list."""
+    for store in stores() if is_folder_name(mesh) else ():
+        folder = store.folder(mesh)
+        has_secret = os.path.lexists(os.path.join(folder, SECRET_FILE))
+        if has_secret and not os.path.lexists(os.path.join(folder, MEMBER_FILE)):
+            yield folder
 
 
 def _full_name(entry: Entry) -> str:

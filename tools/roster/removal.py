@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 
 from covey.errors import CoveyError
+from covey.mesh.node import Node
 from covey.mesh.peer import Peer
 from covey.security.roster.core import Entry, Listing
+from covey.tools.output import write_notice
 from covey.util.values import Value
 
-from .survey import Survey, compare_with_machines, current_listing, in_order, keeper_of
+from .survey import Survey, compare_with_machines, current_listing, in_order, keeper_of, wait_while_answering
 
-_TELLING_TIME = 3.0
-"""Seconds for which this node keeps the old secret, and with it its connections, unless all peers answer sooner."""
+_MAX_TELLING_TIME = 60.0
 _MEETING_TIME = 2.0
 """Seconds for peers that have answered to return with the new secret, and hear who else has stored it."""
 _STRAGGLER_TIME = 8.0
@@ -50,10 +51,14 @@ async def remove(survey: Survey, removed: Collection[Entry]) -> Spread:
             )
         return listing.keeping(stays, os.urandom)
 
-    # The longer delay is only a safeguard, because `spread` switches as soon as it has told the peers.
-    if await keeper.update(exclude, switch_delay=2 * _TELLING_TIME, must_store=True) is None:
+    # The delay is only a safeguard, because `spread` switches as soon as it has told the peers.
+    if await keeper.update(exclude, switch_delay=_MAX_TELLING_TIME, must_store=True) is None:
         raise CoveyError("nothing was changed, because the secret has just been replaced")
-    return await spread(survey, stays)
+    try:
+        return await spread(survey, stays)
+    except asyncio.CancelledError:
+        write_notice("the removal is stored here; to tell the other machines, run the same command again")
+        raise
 
 
 async def spread(survey: Survey, stays: Collection[bytes]) -> Spread:
@@ -62,19 +67,15 @@ async def spread(survey: Survey, stays: Collection[bytes]) -> Spread:
     keeper = keeper_of(node)
     programs = [peer for id_ in stays for peer in survey.programs[id_]]
     telling = {peer: keeper.comparisons.with_peer(peer.uuid) for peer in programs}
-    if telling:
-        await asyncio.wait(telling.values(), timeout=_TELLING_TIME)
+    await wait_while_answering(keeper, telling.values())
     told = {peer for peer, task in telling.items() if task.done() and not task.cancelled() and task.result()}
-    for task in telling.values():
-        task.cancel()
     # A program that has ended meanwhile admits nobody.
     untold = set(programs).intersection(node.peers()) - told
     keeper.switch()
 
     # From here on, every peer has proved that it has the new secret.
     await asyncio.gather(
-        _wait_until(lambda: told.issubset(node.peers()), _MEETING_TIME),
-        _wait_until(lambda: untold.issubset(node.peers()), _STRAGGLER_TIME),
+        _wait_for_return(node, told, _MEETING_TIME), _wait_for_return(node, untold, _STRAGGLER_TIME)
     )
     lagging = list(untold.difference(node.peers()))
     await compare_with_machines(keeper, node.peers())
@@ -89,8 +90,12 @@ async def spread(survey: Survey, stays: Collection[bytes]) -> Spread:
     )
 
 
-async def _wait_until(condition: Callable[[], bool], limit: float) -> None:
+async def _wait_for_return(node: Node, programs: set[Peer], patience: float) -> None:
+    """Wait until programs are peers again, or none has returned for `patience` seconds."""
     now = asyncio.get_running_loop().time
-    deadline = now() + limit
-    while not condition() and now() < deadline:  # noqa: ASYNC110 - the conditions are about sets of peers
+    deadline = now() + patience
+    while programs and now() < deadline:
         await asyncio.sleep(_POLL_INTERVAL)
+        if not programs.isdisjoint(node.peers()):
+            programs = programs.difference(node.peers())
+            deadline = now() + patience

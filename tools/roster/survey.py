@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 
 _LISTENING_TIME = 1.0
 """Seconds in which members with a newer secret answer. They are no peers, so discovery does not wait for them."""
-_COMPARISON_TIME = 5.0
-"""Seconds after which a peer that does not compare its list is passed over."""
+_COMPARISON_TIME = 3.0
+"""Seconds without any answer after which the peers that do not compare their lists are passed over."""
 HERE = "this machine"
 """Stands for every address of this machine."""
 
@@ -165,9 +165,17 @@ async def compare_with_machines(keeper: RosterKeeper, peers: Iterable[Peer]) -> 
     """Compare lists with one peer of each membership and digest."""
     chosen = {(announced_id(peer.headers), keeper.digests.get(peer.uuid)): peer for peer in peers}
     tasks = [keeper.comparisons.with_peer(peer.uuid) for (id_, _), peer in chosen.items() if id_]
-    if tasks:
-        await asyncio.wait(tasks, timeout=_COMPARISON_TIME)
-    for task in tasks:
+    await wait_while_answering(keeper, tasks)
+
+
+async def wait_while_answering(keeper: RosterKeeper, comparisons: Iterable[asyncio.Task[bool]]) -> None:
+    """Wait for comparisons as long as any of them makes progress, and cancel the rest."""
+    pending = set(comparisons)
+    heard = -1
+    while pending and heard != keeper.comparisons.whispers_heard:
+        heard = keeper.comparisons.whispers_heard
+        _, pending = await asyncio.wait(pending, timeout=_COMPARISON_TIME)
+    for task in pending:
         task.cancel()
 
 

@@ -144,3 +144,11 @@ def test_a_record_survives_an_editor_and_shows_no_secret(path):
     assert MemberRecord.read(str(file)) == record
     assert repr(record.private_key) not in repr(record)
     assert "covey-secret" not in repr(record) + repr(store.listing_in(record))
+
+
+def test_a_file_of_the_first_version_opens(tmp_path):
+    FIRST.save(tmp_path / "secret")
+    shutil.copyfile(Path(__file__).with_name("member_version_1"), tmp_path / "member")
+    (tmp_path / "member").chmod(0o600)
+    listing = store.update(str(tmp_path / "secret")).listing
+    assert [entry.machine.name for entry in listing.roster.members.values()] == ["office"]
