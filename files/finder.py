@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.mesh.headers import HEADER_HOST
-from covey.mesh.internal import recipients_of, unheard_providers
-from covey.mesh.peer_status import agents_in_maintenance
+from covey.mesh.internal import agents_in_maintenance, recipients_of, unheard_providers
 
 from .calls import machine_name, without_command
 from .roster import Machine, Roster

@@ -12,7 +12,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.errors import CallFailed, InvalidValue, NoRoute, ProviderGone, ServiceError, TransferError
-from covey.mesh.peer_status import watch_delivery
+from covey.mesh.internal import watch_delivery
 from covey.util.marks import built_in
 from covey.util.timers import wait_event
 from covey.util.unexpected import run_until_one_ends

@@ -17,7 +17,7 @@ from covey.files.download import Download, SenderLost
 from covey.files.roster import Roster
 from covey.files.staging import Staging
 from covey.mesh.headers import HEADER_HOST
-from covey.mesh.peer_status import agents_in_maintenance
+from covey.mesh.internal import agents_in_maintenance
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.http.api import WebApi
 from covey.mqtt.http.listener import HttpListener
