@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from covey.discovery.relay.wire import HubSealing as RequestSeal
     from covey.discovery.sighting import Place
     from covey.discovery.tipc.core import ServiceNames
+    from covey.transports.lookup import SocketAddress
 
     from .events import ClusterEvent
-    from .roster.keeper import RosterKeeper
 
 
 class MediaCodecs(Protocol):
@@ -83,6 +83,19 @@ class ListeningMedium(ABC):
         """Return the endpoints that a node binds; given its mailbox's `bound` endpoint, those that peers use."""
 
 
+class RosterListener(Protocol):
+    """Compares lists of members with the nodes that backends find, although their secrets differ."""
+
+    def notice(self) -> bytes:
+        """Return this node's notice; empty if it has none."""
+
+    def heard_notice(self, notice: bytes, host: str) -> None:
+        """Handle the notice of another node."""
+
+    def hubs_unreadable(self, hubs: Sequence[SocketAddress]) -> None:
+        """Handle a record of these hubs that this node cannot open."""
+
+
 class DiscoveryContext(Value):
     """The settings and callbacks that a node gives its discovery backends, in addition to its announcement."""
 
@@ -109,5 +122,5 @@ class DiscoveryContext(Value):
     """Called when TIPC cluster nodes or links go up or down."""
     port: int = PORT
     """UDP port of beacons."""
-    roster: RosterKeeper | None = None
+    roster: RosterListener | None = None
     """Is told of nodes that may be members, but have another secret."""

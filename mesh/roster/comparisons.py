@@ -6,7 +6,7 @@ import asyncio
 import os
 import random
 import socket
-from typing import TYPE_CHECKING
+from functools import partial
 from uuid import UUID
 
 from covey.discovery.relay.framing import COMPARE_HEAD
@@ -18,11 +18,8 @@ from covey.util.bounded import MAX_NODES, BoundedTable
 from covey.util.logs import get_logger
 
 from .conversation import converse
-from .keeper import short
+from .host import Keeper, short
 from .links import TAG_SIZE, Link, SocketLink, Step, WhisperLink
-
-if TYPE_CHECKING:
-    from .keeper import RosterKeeper
 
 _log = get_logger(__name__)
 _TIMEOUT = 30.0
@@ -50,7 +47,7 @@ _Address = tuple[str, int]
 class Comparisons:
     """The comparisons of one node. They run as tasks of its keeper."""
 
-    def __init__(self, keeper: RosterKeeper) -> None:
+    def __init__(self, keeper: Keeper) -> None:
         self._keeper = keeper
         self._now = asyncio.get_running_loop().time
         self.whispers_heard = 0
@@ -90,11 +87,11 @@ class Comparisons:
 
     async def _follow_peers(self) -> None:
         keeper = self._keeper
-        while self._differing() and not keeper.shutdown.has_begun:
+        while self._differing() and not keeper.host.is_leaving:
             if not self._is_new:
                 await asyncio.sleep(random.uniform(0, _JITTER + _JITTER_PER_PEER * len(keeper.digests)))
             differing = self._differing()
-            if differing and not keeper.shutdown.has_begun:
+            if differing and not keeper.host.is_leaving:
                 uuid = random.choice(list(differing))
                 self._compared[uuid] = differing[uuid]
                 await asyncio.wait([self.with_peer(uuid)], timeout=_PEER_PATIENCE)
@@ -136,11 +133,6 @@ class Comparisons:
     def _begin_whispers(self, uuid: UUID, tag: bytes, *, is_caller: bool) -> asyncio.Task[bool]:
         keeper = self._keeper
 
-        def whisper(frames: list[bytes]) -> bool:
-            return uuid in keeper.connections.table.peers and keeper.connections.send(
-                uuid, frames, at_once=True
-            )
-
         async def compare() -> bool:
             has_merged = await self._converse(link, uuid, is_caller=is_caller)
             if has_merged and keeper.record is not None and uuid in keeper.digests:
@@ -148,7 +140,7 @@ class Comparisons:
                 keeper.digests[uuid] = short(keeper.record.digest)
             return has_merged
 
-        link = WhisperLink(whisper, tag, is_caller=is_caller)
+        link = WhisperLink(partial(keeper.host.whisper, uuid), tag, is_caller=is_caller)
         self._links[uuid, tag] = link
         task = keeper.spawn(compare(), is_urgent=is_caller)
         task.add_done_callback(lambda _: self._links.pop((uuid, tag)))
@@ -195,7 +187,7 @@ class Comparisons:
         if may_be_behind:
             ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             task.add_done_callback(lambda _: ended.set_result(None))
-            self._keeper.connections.arrivals.expect_seeds([ended])
+            self._keeper.host.expect_peers(ended)
         return task
 
     async def _keep_calling(self, address: _Address, call: asyncio.Task[bool]) -> None:

@@ -16,7 +16,7 @@ from covey.security.roster.store import Change, listing_in
 from covey.util.native import to_thread
 
 if TYPE_CHECKING:
-    from .keeper import RosterKeeper
+    from .host import Keeper
     from .links import Link
 
 _MAX_TURNS = 4
@@ -26,7 +26,7 @@ _SMALL_SIZE = 32_768
 """Bytes of a list or a chain that take about a millisecond. Larger ones are handled in a thread."""
 
 
-async def converse(keeper: RosterKeeper, link: Link, *, is_caller: bool) -> None:
+async def converse(keeper: Keeper, link: Link, *, is_caller: bool) -> None:
     """Compare lists, and store the result. When this returns, the other end has this node's removals.
 
     Raises:
@@ -97,7 +97,7 @@ def _view(listing: Listing, chain: tuple[Entry, ...]) -> bytes:
     return encode(listing.roster.view_for(chain)) if listing.is_member else _NO_NEWS
 
 
-async def _merge(keeper: RosterKeeper, record: MemberRecord, hear: Change, switch_delay: float) -> Listing:
+async def _merge(keeper: Keeper, record: MemberRecord, hear: Change, switch_delay: float) -> Listing:
     outcome = await keeper.update(hear, switch_delay=switch_delay)
     if outcome is None or outcome.record.origin != record.origin:
         raise ProtocolError("this node's secret was replaced")

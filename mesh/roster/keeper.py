@@ -29,6 +29,7 @@ from covey.util.timers import EarliestTimer
 
 from ..events import Entered, Exited, Whisper
 from ..pairing import removal_advice
+from .host import ROSTER_PREFIX, RosterHost, SecretUser, short
 
 if TYPE_CHECKING:
     from covey.discovery.beacon.udp import Datagram
@@ -37,27 +38,15 @@ if TYPE_CHECKING:
     from covey.security.roster.store import Change, Outcome
     from covey.transports.lookup import SocketAddress
 
-    from ..connections.manager import Connections
-    from ..media.manager import Sources
-    from ..members.shutdown import Shutdown
-    from ..trust.secret import SecretTrust
     from ..trust_mode import TrustListener
     from .comparisons import Comparisons
     from .notices import Notices
 
 HEADER_MEMBER: Final = "X-COVEY-MEMBER"
 """Announcement and HELLO header: the short ID of the sender's entry, and the short digest of its list."""
-ROSTER_PREFIX: Final = b"\0covey members 1"
-"""First frame of the whispers that carry a comparison. Hidden from applications."""
-_SHORT_SIZE = 4
 _RETRY_INTERVAL = 30.0
 """Seconds between attempts to store a removal that no file has accepted."""
 _log = get_logger(__name__)
-
-
-def short(value: bytes) -> str:
-    """Return an ID or a digest as it is shown and announced."""
-    return value[:_SHORT_SIZE].hex()
 
 
 def announced_id(headers: Mapping[str, str]) -> str:
@@ -70,17 +59,17 @@ class RosterKeeper:
 
     Attributes:
         record: the current state, which may be ahead of the files; None while there is no list.
+        headers: what this node announces of its list.
         digests: the short digest of each peer that has a list.
     """
 
-    connections: Connections
-    sources: Sources
+    host: RosterHost
 
-    def __init__(self, trust: SecretTrust, mesh: str, listener: TrustListener, shutdown: Shutdown) -> None:
+    def __init__(self, trust: SecretUser, mesh: str, listener: TrustListener) -> None:
         self.trust = trust
         self.mesh = mesh
-        self.shutdown = shutdown
         self.record = trust.secret.member
+        self.headers: dict[str, str] = {}
         self.digests: dict[UUID, str] = {}
         self._listener = listener
         self._loop = asyncio.get_running_loop()
@@ -98,10 +87,9 @@ class RosterKeeper:
 
     # -- lifecycle
 
-    def start(self, connections: Connections, sources: Sources) -> None:
+    def start(self, host: RosterHost) -> None:
         """Set the header. Call this before the node announces itself."""
-        self.connections = connections
-        self.sources = sources
+        self.host = host
         self.trust.may_adopt = self._may_adopt
         self._use(self.record)
 
@@ -141,12 +129,6 @@ class RosterKeeper:
     def is_member(self) -> bool:
         """Whether this node has an entry that no known removal excludes."""
         return self.record is not None and self.record.is_member
-
-    @property
-    def headers(self) -> dict[str, str]:
-        """The header that this node announces, if it has a list."""
-        record = self.record
-        return {} if record is None else {HEADER_MEMBER: f"{short(record.id)} {short(record.digest)}"}
 
     async def update(
         self, change: Change | None = None, *, switch_delay: float = 0.0, must_store: bool = False
@@ -205,7 +187,7 @@ class RosterKeeper:
         has_switched = self.trust.switch_to(Secret.read(record.secret, "the list of members"), self._listener)
         self._use(record)
         if has_switched:
-            self.connections.restart_settling()
+            self.host.restart_settling()
             self._notices.broadcast()
 
     def _may_adopt(self, stored: Secret) -> bool:
@@ -241,16 +223,14 @@ class RosterKeeper:
         self.record = record
         if record is not None and not record.is_member:
             self._warn(removal_advice(self.mesh))
-        has_no_header = record is None and HEADER_MEMBER not in self._announced_headers()
         # A new digest would make all peers call this node, which is about to drop them.
-        if has_no_header or self._must_switch:
+        if self._must_switch:
             return
-        self.connections.set_hello_header(HEADER_MEMBER, self.headers.get(HEADER_MEMBER, ""))
+        header = "" if record is None else f"{short(record.id)} {short(record.digest)}"
+        if header != self.headers.get(HEADER_MEMBER, ""):
+            self.headers[HEADER_MEMBER] = header
+            self.host.set_header(HEADER_MEMBER, header)
         self._compare_if_different(self.digests)
-
-    def _announced_headers(self) -> Mapping[str, str]:
-        advertisement = self.connections.announcer.advertisement
-        return {} if advertisement is None else advertisement.headers
 
     def _report_storage(self, outcome: Outcome) -> None:
         if outcome.error is None or not outcome.record.is_member:
@@ -285,7 +265,7 @@ class RosterKeeper:
     def _notices(self) -> Notices:
         from .notices import Notices
 
-        return Notices(self)
+        return Notices(self, lambda host, port, tie: self.comparisons.call(host, port, tie))
 
     def peer_announced(self, uuid: UUID, headers: Mapping[str, str]) -> None:
         """Handle the first or the changed headers of a peer."""

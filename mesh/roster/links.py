@@ -14,7 +14,7 @@ from typing import Protocol
 from covey.discovery.relay.sockets import read_exactly
 from covey.errors import ProtocolError
 
-from .keeper import ROSTER_PREFIX
+from .host import ROSTER_PREFIX
 
 _LENGTH_SIZE = 4
 TAG_SIZE = 8

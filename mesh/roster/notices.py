@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Callable
 from functools import lru_cache
 from math import inf
 from typing import TYPE_CHECKING
@@ -17,7 +18,7 @@ from covey.util.rate_limits import TokenBucket
 if TYPE_CHECKING:
     from covey.discovery.sighting import Place
 
-    from .keeper import RosterKeeper
+    from .host import Keeper
 
 _INTERVAL = 2.0
 """Seconds between the notices on a link that has nodes with another secret. One member speaks for all."""
@@ -29,9 +30,14 @@ _sealer = lru_cache(16)(NoticeSealer)
 
 
 class Notices:
-    """Tells the nodes that have another secret where they can compare their lists."""
+    """Tells the nodes that have another secret where they can compare their lists.
 
-    def __init__(self, keeper: RosterKeeper) -> None:
+    Args:
+        call: begins a comparison with a host and a port, whose notice has this tie.
+    """
+
+    def __init__(self, keeper: Keeper, call: Callable[[str, int, bytes], None]) -> None:
+        self._call = call
         self._keeper = keeper
         self._now = asyncio.get_running_loop().time
         self._announcements = AnnouncementSealer(keeper.trust.secret, keeper.mesh)
@@ -45,11 +51,11 @@ class Notices:
         keeper = self._keeper
         assert keeper.record is not None
         sealer = _sealer(keeper.record.origin, keeper.mesh)
-        return sealer.seal(keeper.record.tie, keeper.connections.ports.port, os.urandom(NONCE_SIZE))
+        return sealer.seal(keeper.record.tie, keeper.host.port, os.urandom(NONCE_SIZE))
 
     def broadcast(self) -> None:
         """Send a notice on all links."""
-        beacons = self._keeper.sources.beacons
+        beacons = self._keeper.host.beacons
         record = self._keeper.record
         if beacons is not None and record is not None and record.is_member and record.removals:
             self._spoken_at = self._now()
@@ -57,7 +63,7 @@ class Notices:
 
     def overheard(self, datagram: bytes, place: Place) -> None:
         """Answer an announcement that this node cannot open, because its sender may have missed a removal."""
-        beacons = self._keeper.sources.beacons
+        beacons = self._keeper.host.beacons
         if beacons is None or not self._keeper.is_member or not datagram.startswith(ANNOUNCEMENT_MAGIC):
             return
         is_new = (place.host, place.port) not in self._strangers
@@ -81,4 +87,4 @@ class Notices:
         if tie == record.tie:
             self._spoken_at = self._now()
         else:
-            self._keeper.comparisons.call(host, port, tie)
+            self._call(host, port, tie)

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from covey.mesh.roster.keeper import short
+from covey.mesh.roster.host import short
 from covey.security.roster.core import Entry
 from covey.tools.certificates import date
 from covey.tools.nodes import incomplete_text

@@ -9,7 +9,7 @@ from functools import partial
 
 import click
 
-from covey.mesh.roster.keeper import short
+from covey.mesh.roster.host import short
 from covey.security.roster.core import Entry
 from covey.system.terminal import restored_terminal
 from covey.tools.options import (

@@ -10,7 +10,7 @@ import click
 
 from covey.endpoint import parse_tcp
 from covey.mesh.headers import HEADER_MQTT
-from covey.mesh.roster.keeper import short
+from covey.mesh.roster.host import short
 from covey.security.member_files import SECRET_FILE, is_folder_name, stores
 from covey.security.member_record import MEMBER_FILE
 from covey.security.roster.core import Entry

@@ -13,7 +13,8 @@ import click
 from covey.endpoint import without_port
 from covey.errors import CoveyError
 from covey.mesh.pairing import invite_command, removal_advice
-from covey.mesh.roster.keeper import RosterKeeper, announced_id, short
+from covey.mesh.roster.host import short
+from covey.mesh.roster.keeper import RosterKeeper, announced_id
 from covey.security.member_files import SecretSource, find_store, system_store
 from covey.security.roster.core import Entry, Listing
 from covey.system.interface_lookup import is_local_address

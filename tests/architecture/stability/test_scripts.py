@@ -139,9 +139,13 @@ async def test_commands_of_an_invitation(shell, tmp_path, monkeypatch):
     inviting = await shell.start("invite --new --json --interface lo")
     invitation = await inviting.read_json()
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "other machine"))
-    await shell.check(f"join {invitation['codes'][0]}", "--interface lo", kind="join CODE")
+    await shell.check(f"join {invitation['codes'][0]}", "--interface lo --name other", kind="join CODE")
     check_fields("invite", [invitation, await inviting.read_json()])
     assert await inviting.wait() == 0
+    members = await shell.read("members", "--interface lo --wait 0.1")
+    check_fields("members", members)
+    (founder,) = (member["id"] for member in members if not member["is_self"])
+    await shell.check("remove", f"{founder} --interface lo --wait 0.1")
 
 
 async def test_commands_that_ask_a_peer(shell, node):

@@ -9,7 +9,8 @@ import pytest
 
 from covey import Node, Secret
 from covey.discovery.relay.framing import COMPARE_HEAD
-from covey.mesh.roster.keeper import announced_id, short
+from covey.mesh.roster.host import short
+from covey.mesh.roster.keeper import announced_id
 from covey.security.roster import store
 from covey.security.secret import read_secret_file
 from tests.mesh.timings import with_timings
