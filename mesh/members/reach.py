@@ -19,6 +19,7 @@ from ..completeness.prefixes import announces_match, digests_of, may_match
 if TYPE_CHECKING:
     from covey.util.patience import Excuses
 
+    from ..completeness.needs import AbsentMember
     from ..completeness.tracker import Completeness
     from ..connections.manager import Connections
     from ..peers.record import PeerRecord
@@ -50,6 +51,8 @@ class Subscribers:
         self.missed: dict[UUID, str] = {}
         self._given_up: set[UUID] = set()
         """The peers that have had their time although they respond."""
+        self._owed: list[str] | None = None
+        """The topics for which a silent subscriber is waited for, unless all are. Keepers deliver the others."""
         self._connections = connections
         self._table = connections.table
         self._discovery = discovery
@@ -64,6 +67,7 @@ class Subscribers:
             is_patient: whether to wait for the busy ones, and for all whose prefixes match.
             is_reliable: whether to wait for all that may want a topic. Otherwise only distant and solicited ones count.
         """
+        self._owed = self._publication.owed_topics()
         socket = self._publication.socket
         pauses = Pauses(socket.changed, _FIRST_PAUSE)
 
@@ -83,9 +87,21 @@ class Subscribers:
         elif is_reliable:
             until = self._discovery.members_due
         self.missed |= await self._discovery.absent.wait(
-            self._discovery.is_subscriber, Lacking(find, pause, excuses), until=until, on_busy=self._on_busy
+            self._is_needed, Lacking(find, pause, excuses), until=until, on_busy=self._on_busy
         )
         self._given_up.update(filter(self._table.is_alive, self.missed))
+
+    def _is_needed(self, member: AbsentMember) -> bool:
+        return self._discovery.is_subscriber(member) and (
+            self._owed is None or member.may_subscribe(self._owed)
+        )
+
+    def _is_served_by_keepers(self, record: PeerRecord) -> bool:
+        """Return whether keepers have confirmed all the messages that a peer may want."""
+        if self._owed is None:
+            return False
+        may_want = record.may_be_outdated or may_match(digests_of(record.announced_prefixes), self._owed)
+        return not (self._owed and may_want)
 
     def _lacking(self, *, is_patient: bool, is_reliable: bool) -> dict[UUID, bool]:
         """Return the unconnected peers to wait for, each with whether it may want a topic by all that is known."""
@@ -95,6 +111,8 @@ class Subscribers:
         lacking = {}
         for uuid in self._publication.unconnected(filter(table.peers.__contains__, candidates)):
             record = table.peers[uuid]
+            if record.is_evasive and self._is_served_by_keepers(record):
+                continue
             if self._is_likely(uuid) and (is_patient or is_reliable or uuid in solicited):
                 lacking[uuid] = True
             elif record.is_evasive:
@@ -124,8 +142,13 @@ class Subscribers:
         """Settle who has missed the messages of a node that began to leave at a loop time, and name those."""
         table = self._table
         absent = self._discovery.absent
-        missed = {uuid: name for uuid, name in self.missed.items() if absent.get(uuid) is not None}
-        missed |= {one.uuid: one.name for one in absent.list(self._discovery.is_subscriber, since=since)}
+        self._owed = self._publication.owed_topics()
+        missed = {
+            uuid: name
+            for uuid, name in self.missed.items()
+            if (member := absent.get(uuid)) is not None and (self._owed is None or self._is_needed(member))
+        }
+        missed |= {one.uuid: one.name for one in absent.list(self._is_needed, since=since)}
         # Look at the peers again, because a signal may have ended the wait, and a program that fails skips most of it.
         for uuid, is_needed in self._lacking(is_patient=True, is_reliable=True).items():
             if is_needed and (uuid in self.missed or table.is_alive(uuid) or self._is_likely(uuid)):

@@ -78,6 +78,43 @@ async def flush(cell, node):
     return cell.have_all_received
 
 
+@row(roles.subscriber, who=("needed",), meetings=("met",), is_lossless=True, begins_state=True)
+async def upload(cell, node):
+    await _begin_upload(cell, node)
+    await node.flush()
+    cell.kills_job = True
+    return cell.have_all_received
+
+
+@row(roles.subscriber, who=("needed",), states=(*BUSY_STATES, "cable"), meetings=("met",), begins_state=True)
+async def upload_to_dying(cell, node):
+    cell.kill_worker_after(5)
+    return await upload(cell, node)
+
+
+@row(roles.subscriber, who=("needed",), states=("well",), meetings=("met",), begins_state=True)
+async def upload_to_leaving(cell, node):
+    await node.wait_subscribed("jobs/done")
+    cell.begin_state()
+    await cell.worker.exit()
+    await node.publish("jobs/done", "one", wait=True)
+    await node.flush()
+    return cell.have_all_received
+
+
+@row(roles.subscriber, who=("needed",), states=(*BUSY_STATES, "cable"), meetings=("met",), begins_state=True)
+async def upload_with_timeout(cell, node):
+    await _begin_upload(cell, node)
+    await node.flush(timeout=2)
+    return cell.have_all_received
+
+
+async def _begin_upload(cell, node):
+    await node.wait_subscribed("jobs/done")
+    cell.begin_state()
+    await node.publish("jobs/done", "one", wait=True)
+
+
 @row(roles.subscriber, who=("needed",), states=BUSY_STATES)
 async def publish_to_dying(cell, node):
     cell.kill_worker_after(5)

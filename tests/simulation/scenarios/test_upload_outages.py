@@ -237,7 +237,7 @@ async def test_a_first_message_survives_an_outage_of_two_minutes(world, publishe
 
 @pytest.mark.parametrize(
     ("error", "outlasts"),
-    [(SystemExit(1), True), (TimeoutError(), False)],
+    [(SystemExit(1), True), (SystemExit(143), False), (TimeoutError(), False)],
     ids=repr,
 )
 @simulated
