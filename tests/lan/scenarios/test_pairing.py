@@ -114,7 +114,7 @@ async def test_an_invitation_shows_how_to_add_a_seed_that_is_no_member(lan, tmp_
     theirs = {"XDG_CONFIG_HOME": str(tmp_path / ".config")}
     invitation = await kitchen.start([*COVEY, "invite", "--new", "--seed", server.address], env=ours)
     await invitation.read_until("covey join")
-    command = invitation.errors().split("restart the seed: ")[1].splitlines()[0]
+    command = invitation.errors().split("restart it: ")[1].splitlines()[0]
     kitchen.shell(f'ssh() {{ cd {tmp_path} && sh -c "$2"; }}\n{command}')
     seed = await server.start([*COVEY, "agent", "--gossip-bind", "tcp://*:5670"], env=theirs)
     await seed.read_until("started")
