@@ -137,12 +137,14 @@ class Informant:
 
     def tell_of_lost(self, asker: UUID, place: Place) -> None:
         """Describe the lost members to a node that is about to get a census, those with a keeper first."""
-        if not self._absent or (asker.int ^ self._table.own.int) % (1 + len(self._table.peers)) >= _WITNESSES:
+        if not self._absent or asker in self._table.lost_peers:
+            return  # A former peer has seen the losses itself, and after a partition all of them ask at once.
+        if (asker.int ^ self._table.own.int) % (1 + len(self._table.peers)) >= _WITNESSES:
             return
         now = self._connections.clock()
         lost = sorted(self._lost_for(place), key=lambda member: not member.may_store("", ()))
         for member in lost[:MAX_QUERIED]:
-            if member.uuid != asker and self._lost_limit.take(now):
+            if self._lost_limit.take(now):
                 self._describe_lost(asker, place, member, now)
 
     def _lost_for(self, place: Place) -> Iterator[AbsentMember]:
