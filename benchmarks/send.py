@@ -31,7 +31,7 @@ large blocks, short timers, and buffers of 4 MiB if `net.core.rmem_max` allows. 
 
 A second table has one figure for each of these cases. They have their own sizes and links, and omit uftp:
 
-    large-again   1 GB is unchanged: the share of it that each end reads, including its own program
+    large-again   1 GB is unchanged: the bytes that each end reads, including its own program
     many-again    50,000 small files are unchanged, and then one has changed: the CPU time of both ends
     slow-source   a new machine gets 40 MB next to a complete one that can send 10 Mbit/s, and then alone
     slow-uplinks  three machines that can receive 100 Mbit/s and send 10 get 60 MB from a sender with 1 Gbit/s
@@ -83,6 +83,8 @@ _FIRST_DATA = 200_000
 _SETTLE_TIME = 8.0
 """Seconds for the receivers to finish their start. A node of covey imports its last modules after about four."""
 _ENDING_TIME = 1.0
+_REAPING_TIME = 0.2
+"""Seconds for rsync's daemon to collect its child, whose CPU time counts only then."""
 _AGING_TIME = 3.5
 """Seconds after which covey trusts the times of a file."""
 _SLOW_UPLINK = 10
@@ -370,11 +372,14 @@ class _Run:
         )
         blocking_until(lambda: all(copy.exists() for copy in copies), timeout=_ENDING_TIME)
         ended = time.monotonic()
+        wire_bytes = self._frame_bytes() - frames_before
+        sender_cpu = self._final_cpu_time(pid)
+        time.sleep(_REAPING_TIME)
         result = Result(
             ended - began,
             ended - sending_since,
-            self._frame_bytes() - frames_before,
-            self._final_cpu_time(pid),
+            wire_bytes,
+            sender_cpu,
             (sum(map(_cpu_time, healthy)) - receiver_cpu) / len(healthy),
             memory,
             _peak_memory(healthy[0]),
@@ -457,10 +462,12 @@ def _send_again(run: _Run) -> Result:
     return run.send()
 
 
-def _large_again(run: _Run, setup: Setup, _program: Program) -> str:
+def _large_again(run: _Run, _setup: Setup, _program: Program) -> str:
     result = _send_again(run)
-    size = 1e6 * setup.megabytes
-    return f"the sender reads {result.sender_read / size:.2%}, and the receiver {result.receiver_read / size:.2%}"
+    run.source.write_bytes(b"1")
+    own_files = run.send().sender_read / 1e6
+    sender, receiver = result.sender_read / 1e6, result.receiver_read / 1e6
+    return f"sender: {sender:.1f} MB, or {own_files:.1f} MB with a source of one byte; receiver: {receiver:.1f} MB"
 
 
 def _many_again(run: _Run, _setup: Setup, _program: Program) -> str:
