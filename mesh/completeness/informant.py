@@ -130,6 +130,8 @@ class Informant:
 
     def peer_entered(self, peer: Peer) -> None:
         """Forget a lost member whose successor has entered, as after a reboot."""
+        if peer.uuid in self._table.lost_peers:
+            return  # The peer has returned itself, and succeeds nobody.
         for member in self._absent.members(State.LOST):
             address, _ = member.place
             if (member.name, address) == (peer.name, _host_of(peer.endpoint)):
