@@ -19,6 +19,7 @@ from covey.tools.nodes import failure_text, find_peer, incomplete_text, no_peers
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
+from covey.tools.typed_text import typed_name, typed_text
 from covey.util import timeouts
 
 if TYPE_CHECKING:
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=MeshCommand, short_help="Call a service.")
-@click.argument("service")
-@click.argument("data", default="")
+@click.argument("service", type=typed_name)
+@click.argument("data", default="", type=typed_text)
 @value_option
 @property_option
 @mesh_options

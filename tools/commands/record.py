@@ -20,6 +20,7 @@ from covey.tools.output import json_line, write_line, write_notice, write_progre
 from covey.tools.patterns import pattern_options
 from covey.tools.reports import rate_text
 from covey.tools.signals import run_daemon
+from covey.tools.typed_text import typed_name
 from covey.util import timers
 from covey.util.logs import get_logger
 from covey.util.shielding import shielded
@@ -55,7 +56,7 @@ class _Patterns(NamedTuple):
 
 
 @click.command(cls=MeshCommand, short_help="Write published messages to a file.")
-@click.argument("topic", nargs=-1, required=True)
+@click.argument("topic", nargs=-1, required=True, type=typed_name)
 @click.option(
     "-o",
     "--output",

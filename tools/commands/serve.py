@@ -27,6 +27,7 @@ from covey.tools.calls import drain_option
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import data_fields, data_text, write_json, write_line, write_notice
 from covey.tools.signals import run_daemon
+from covey.tools.typed_text import typed_name
 
 _STDERR_TAIL = 4096
 """Number of trailing bytes of a failed program's standard error that are returned to the caller. The cause of a failure
@@ -38,7 +39,7 @@ _MAX_SHOWN = 1000
 
 
 @click.command(cls=MeshCommand, short_help="Offer a service that is backed by a program.")
-@click.argument("service")
+@click.argument("service", type=typed_name)
 @click.argument("program", nargs=-1, required=True, metavar="-- COMMAND...")
 @mesh_options
 @click.option(

@@ -15,6 +15,7 @@ from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_opti
 from covey.tools.output import LineWriter, json_line, write_notice
 from covey.tools.patterns import in_tasks, max_age_option, pattern_options, timestamps_option
 from covey.tools.signals import run_daemon, run_interruptible
+from covey.tools.typed_text import typed_name
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -31,7 +32,7 @@ _LOSSES = {
 
 
 @click.command(cls=MeshCommand, short_help="Print published messages.")
-@click.argument("topic", nargs=-1)
+@click.argument("topic", nargs=-1, type=typed_name)
 @pattern_options
 @max_age_option
 @timestamps_option
