@@ -96,7 +96,7 @@ def _dataclass(kind: Any, hints: dict[str, Any]) -> Any:
             field.name,
             hints[field.name],
             dataclasses.field(default=field.default, default_factory=field.default_factory),
-        )  # type: ignore[call-overload]
+        )
         for field in dataclasses.fields(kind)
     ]
     twin = dataclasses.make_dataclass(kind.__name__, fields, kw_only=True)
