@@ -126,14 +126,14 @@ class Informant:
             return
         member = self._absent.put(self._description_of(record, self._connections.clock()), State.LOST, MEMORY)
         member.may_run = may_run
-        member.place = _host_of(record.endpoint), self._announcer.link_of(record.uuid)
+        member.location = _host_of(record.endpoint), self._announcer.link_of(record.uuid)
 
     def peer_entered(self, peer: Peer) -> None:
         """Forget a lost member whose successor has entered, as after a reboot."""
         if peer.uuid in self._table.lost_peers:
             return  # The peer has returned itself, and succeeds nobody.
         for member in self._absent.members(State.LOST):
-            address, _ = member.place
+            address, _ = member.location
             if (member.name, address) == (peer.name, _host_of(peer.endpoint)):
                 self._absent.remove(member.uuid)
 
@@ -154,7 +154,7 @@ class Informant:
         if self.has_pins:
             return  # With pinned keys, a lost peer may distrust the asker.
         for member in self._absent.members(State.LOST):
-            address, link = member.place
+            address, link = member.location
             was_in_reach = bool(address) and link in ("", place.interface)
             if member.may_run and was_in_reach and not is_idle(member.advertisement, ""):
                 yield member

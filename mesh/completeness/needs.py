@@ -39,7 +39,7 @@ class AbsentMember:
         is_ruled_out: whether this publisher has given it up, because it is evasive and wants none of the topics.
         is_reported: whether a warning has named it.
         may_run: whether a lost member may only be cut off. Otherwise it has probably been killed.
-        place: the address and the link of a former peer.
+        location: the address and the link of a former peer.
         patience: the seconds of silence after which it counts as dead.
         found_at, heard_at: when it was first reported in its state, and when it last showed a sign of life.
         overdue_at: when the time ran out in which it should have entered.
@@ -50,7 +50,7 @@ class AbsentMember:
     is_ruled_out = False
     is_reported = False
     may_run = False
-    place = ("", "")
+    location = ("", "")
     patience = 0.0
     overdue_at = -inf
     round = 0
