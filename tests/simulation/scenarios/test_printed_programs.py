@@ -33,7 +33,7 @@ def block_with(page, text):
 
 UPLOADER = block_with("recipes.md", 'Node("uploader")')
 COLLECTOR = block_with("recipes.md", "wait_until_stored")
-CONSUMER = block_with("recipes.md", "OVERLAP =").partition("if len(sys.argv)")[0]
+CONSUMER = (Path(__file__).parents[3] / "examples" / "catch_up.py").read_text(encoding="utf-8")
 
 
 async def execute(source, **names):
