@@ -3,7 +3,7 @@
 import ast
 import inspect
 import re
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 
 import pytest
 
@@ -39,8 +39,6 @@ async def test_an_object_of_a_node_says_what_it_is_and_how_to_use_it(covey_netwo
     async with covey.Node() as node, AsyncExitStack() as stack:
         handle = HANDLES[text](node)
         assert repr(handle).startswith(text)
-        with pytest.raises(TypeError, match=r"leave out the `await`, and use it with `async (with|for)`"):
-            await handle
         if hasattr(handle, "__anext__") and not hasattr(handle, "__iter__"):
             with pytest.raises(TypeError, match="needs `async for`"):
                 next(iter(handle))
@@ -60,14 +58,56 @@ def test_a_value_takes_one_short_line():
     assert len(repr(covey.Whisper(peer, (bytes(100_000),)))) < 300
 
 
-async def test_a_handler_may_return_a_stream(covey_network):
-    async with (
-        covey.Node("source") as source,
-        covey.Node("relay") as relay,
-        source.serve("count", lambda call: iter(range(3))),
-        relay.serve("relay", lambda call: relay.stream("count")),
+@pytest.mark.parametrize("text", HANDLES)
+async def test_a_wrong_await_names_the_right_form(covey_network, text):
+    async def program():
+        async with covey.Node() as node:
+            handle = HANDLES[text](node)
+            async with handle if hasattr(handle, "__aenter__") else AsyncExitStack():
+                await handle
+
+    with pytest.raises(
+        TypeError, match=r"Leave out the `await`, and use this object with `async (with|for)`"
     ):
-        assert [item async for item in source.stream("relay")] == [0, 1, 2]
+        await program()
+
+
+async def read_attribute(call):
+    return call.value
+
+
+async def iterate(call):
+    return [item for item in call]  # noqa: C416
+
+
+async def enter(call):
+    async with call:
+        pass
+
+
+async def iterate_asynchronously(call):
+    return [item async for item in call]
+
+
+@pytest.mark.parametrize("use", [read_attribute, iterate, enter, iterate_asynchronously])
+def test_a_missing_await_is_named_once(covey_network, use):
+    async def main():
+        async with covey.Node() as node:
+            with closing(node.get("temp/")) as call:
+                await use(call)
+
+    with pytest.raises((TypeError, AttributeError)) as caught:
+        covey.run(main())
+    (note,) = caught.value.__notes__
+    assert "`await`" in note
+
+
+def test_an_awaited_socket_names_the_right_form():
+    async def main():
+        await covey.Pull()
+
+    with pytest.raises(TypeError, match="`async with` or `async for`"):
+        covey.run(main())
 
 
 MISTAKES = {

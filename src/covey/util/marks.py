@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal
 
-from covey.util.misuse import refuse_await, refuse_plain_loop
+from covey.util.misuse import refuse_plain_loop, register_unawaitable
 
 Role = Literal[
     "sends",
@@ -38,10 +38,10 @@ FastPath = Literal[
 
 def asynchronous[T](target: T) -> T:
     """Mark a public function or class that needs the event loop. Subclasses inherit the mark."""
-    # These methods are added here, where type checkers do not see them and so still reject their use.
     if isinstance(target, type):
-        _mark(target, "__await__", refuse_await)
+        register_unawaitable(target)
     if hasattr(target, "__anext__"):
+        # Type checkers do not see a method that is added here, so they still reject a plain `for`.
         _mark(target, "__getitem__", refuse_plain_loop)
     return _mark(target, "_needs_loop", value=True)
 

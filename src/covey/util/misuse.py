@@ -1,19 +1,50 @@
 """Errors that name the right form for the common mistakes of a first program."""
 
-from collections.abc import Awaitable, Mapping
-from inspect import isawaitable
-from typing import Any, NoReturn, TypeGuard
+import re
+from collections.abc import Mapping
+from typing import NoReturn
 
 from covey.util.suggestions import closest
 
 _FORMS = {"__aenter__": "`async with`", "__anext__": "`async for`"}
+_WRONG_AWAIT = r"'(\w+)' object can't be awaited"
+_MISSING_AWAIT = r"'coroutine' object (has no attribute|is not)"
+_NO_CONTEXT = r"'coroutine' object does not support the|__aiter__ method, got coroutine"
+_unawaitable: list[type] = []
 
 
-def refuse_await(target: object) -> NoReturn:
-    """Serve as `__await__` of an object that a program enters or iterates. Raises TypeError with those forms."""
-    forms = [form for method, form in _FORMS.items() if hasattr(target, method)]
-    use = f", and use it with {' or '.join(forms)}" if forms else ""
-    raise TypeError(f"{target!r} cannot be awaited; leave out the `await`{use}")
+def register_unawaitable(kind: type) -> None:
+    """Let `explain_await` recognize a class, and its subclasses, in Python's errors."""
+    _unawaitable.append(kind)
+
+
+def explain_await(error: BaseException | None) -> None:
+    """Add a note with the right form to Python's error for a wrong or missing `await`.
+
+    covey's objects have no `__await__` that raises, because other libraries await whatever has that method.
+    """
+    if not isinstance(error, TypeError | AttributeError):
+        return
+    note = _note_for(str(error))
+    if note and note not in getattr(error, "__notes__", ()):
+        error.add_note(note)
+
+
+def _note_for(message: str) -> str:
+    if re.search(_MISSING_AWAIT, message):
+        return "An `await` is missing before the call, as in `message = await node.current(topic)`."
+    if re.search(_NO_CONTEXT, message):
+        return "This call needs `await` instead of `async with` or `async for`."
+    awaited = re.fullmatch(_WRONG_AWAIT, message)
+    if awaited is None:
+        return ""
+    kinds = list(_unawaitable)
+    for kind in kinds:
+        kinds += kind.__subclasses__()
+        forms = " or ".join(form for method, form in _FORMS.items() if hasattr(kind, method))
+        if kind.__name__ == awaited[1] and forms:
+            return f"Leave out the `await`, and use this object with {forms}."
+    return ""
 
 
 def refuse_plain_loop(target: object, _index: object) -> NoReturn:
@@ -24,11 +55,6 @@ def refuse_plain_loop(target: object, _index: object) -> NoReturn:
     raise TypeError(
         f"{target!r} needs `async for`; in a program without asyncio, write `import covey.blocking as covey`"
     )
-
-
-def is_awaitable(result: object) -> TypeGuard[Awaitable[Any]]:
-    """Return whether the result of an application's function must be awaited; a stream, for instance, must not."""
-    return isawaitable(result) and getattr(type(result), "__await__", None) is not refuse_await
 
 
 def refuse_publish_options(options: Mapping[str, object]) -> NoReturn:
