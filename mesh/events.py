@@ -165,7 +165,11 @@ class Offence(enum.Enum):
 
 
 class Refused(Value):
-    """Access was refused. Repeats are aggregated and reported periodically."""
+    """Access was refused.
+
+    A repeated attempt is reported at most every 10 s. After a burst, a node reports one refusal a second
+    for each source, and ten in total.
+    """
 
     offence: Offence
     source: str

@@ -14,6 +14,7 @@ from tests.lan.host import environment
 BORROWING = re.compile(r"asyncio\.to_thread\(\w|\.run_in_executor\(None|(loop|\(\))\.get(addr|name)info\(")
 
 
+@pytest.mark.promise("changes")
 def test_only_commands_use_the_executor():
     library = {name: path for name, path in modules().items() if not name.startswith("covey.tools")}
     borrowers = [name for name, path in library.items() if BORROWING.search(path.read_text("utf-8"))]

@@ -1,43 +1,33 @@
-"""Every promise of docs/internals/promises.md is defended by a test that exists."""
+"""Every promise of docs/internals/promises.md is defended by a test with the mark `promise`."""
 
-from __future__ import annotations
-
-import ast
 import re
-from functools import cache
-from itertools import takewhile
-
-import pytest
 
 from tests.architecture.tree import ROOT
 
-GUIDE = ROOT / "docs" / "internals" / "promises.md"
-_NAMED = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
+_PAGE = (ROOT / "docs" / "internals" / "promises.md").read_text(encoding="utf-8")
+_ITEM = re.compile(r"^- (?:`([\w-]+)`(?: \(\w+\))?:)?", re.M)
+_MARK = re.compile(r"^@pytest\.mark\.promise\(([^)]*)\)", re.M)
 
 
 def promises() -> list[str]:
-    """Return the rows of the tables of promises."""
-    lines, rows = iter(GUIDE.read_text().splitlines()), list[str]()
-    for line in lines:
-        if line.endswith("| test |"):
-            next(lines)
-            rows += takewhile(lambda row: row.startswith("|"), lines)
-    return rows
+    """Return the name of each listed promise, which is empty if it has none."""
+    _introduction, _attackers, *sections, _not_promised = _PAGE.split("\n## ")
+    return _ITEM.findall("\n".join(sections))
 
 
-def test_every_promise_names_its_test() -> None:
-    assert len(promises()) > 40
-    assert [row for row in promises() if not _NAMED.search(row)] == []
+def marked_promises() -> set[str]:
+    """Return the names in the marks of all tests, whatever their tier."""
+    sources = (path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("test_*.py"))
+    marks = (arguments for source in sources for arguments in _MARK.findall(source))
+    return {name for arguments in marks for name in re.findall(r'"([^"]+)"', arguments)}
 
 
-@cache
-def _functions_in(path: str) -> set[str]:
-    file = ROOT / path
-    body = ast.parse(file.read_text()).body if file.exists() else []
-    return {node.name for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+def test_every_promise_has_a_name_of_its_own() -> None:
+    names = promises()
+    assert len(names) > 40
+    assert "" not in names
+    assert len(set(names)) == len(names)
 
 
-@pytest.mark.integration
-def test_the_tests_that_are_named_exist() -> None:
-    named = _NAMED.findall(GUIDE.read_text())
-    assert [f"{path}::{name}" for path, name in named if name not in _functions_in(path)] == []
+def test_every_promise_has_a_test_and_every_mark_a_promise() -> None:
+    assert marked_promises() == set(promises())

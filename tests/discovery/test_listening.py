@@ -76,6 +76,7 @@ async def start_listener(host, listener):
     return count
 
 
+@pytest.mark.promise("interfaces")
 @pytest.mark.parametrize("listener", LISTENERS)
 async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface_and_follows_it(lan, listener):
     (host,) = lan(1).hosts
@@ -100,6 +101,7 @@ async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface_and_
     await until(lambda: len(ports_at(host, "10.88.1.1")) == count)
 
 
+@pytest.mark.promise("interfaces")
 @pytest.mark.parametrize("listener", LISTENERS)
 async def test_an_address_is_not_served_while_another_interface_has_it(lan, listener):
     (host,) = lan(1).hosts

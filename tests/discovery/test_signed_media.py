@@ -64,6 +64,7 @@ def _records(writer: SignedSealer | None, sequence: int) -> SealedRecords:
 every_medium = pytest.mark.parametrize("medium", [by_mdns, by_gossip, by_etcd])
 
 
+@pytest.mark.promise("identity")
 @every_medium
 def test_a_member_speaks_only_for_itself(medium: Medium) -> None:
     said = announcement(BOB)
@@ -91,6 +92,7 @@ def test_an_unverifiable_record_triggers_a_connection_and_consumes_no_sequence(m
     assert (heard.uuid, heard.sequence) == (announcement(BOB).uuid, 1)
 
 
+@pytest.mark.promise("identity")
 def test_a_member_cannot_forge_a_goodbye_or_a_higher_sequence_for_another_in_a_store() -> None:
     said = announcement(BOB)
     codec = _records(sealer(BOB), 7)

@@ -79,6 +79,7 @@ INNER = st.lists(st.sampled_from([b"a", b"b"]), min_size=1, max_size=3).map(b"/"
 ENTRIES = st.builds(Entry, INNER | PATHS, st.just(Kind.FOLDER)) | st.builds(link, INNER, PATHS)
 
 
+@pytest.mark.promise("files")
 @pytest.mark.skipif(sys.platform == "win32", reason="creates links")
 @pytest.mark.integration
 @seed(1)

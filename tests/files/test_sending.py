@@ -337,6 +337,7 @@ async def test_a_receiver_checks_an_offer_itself(start, name, size, error):
     assert error in reports[-1].verdict.error
 
 
+@pytest.mark.promise("files")
 async def test_with_an_authority_receivers_cannot_write_to_each_other(start, source, tmp_path):
     authority = CertificateAuthority(tmp_path, "covey")
     nothing, blocks = Patterns(()), Patterns(("blocks/default/**",))
@@ -351,6 +352,7 @@ async def test_with_an_authority_receivers_cannot_write_to_each_other(start, sou
         await covey.send_files(nodes[0], source)
 
 
+@pytest.mark.promise("clients")
 async def test_clients_of_a_broker_can_neither_send_nor_fetch(start):
     await start("a", "a")
     node = await start("broker")

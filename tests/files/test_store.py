@@ -240,6 +240,7 @@ def test_a_dry_run_lists_the_changes_and_writes_nothing(inbox, new):
 # -- where a sender may write
 
 
+@pytest.mark.promise("files")
 @pytest.mark.parametrize(
     "link", ["data", "data/sub", "data/sub/changed", ".covey/data/new", ".covey/data/new/sub"]
 )
@@ -251,6 +252,7 @@ def test_no_link_on_the_receiver_is_followed(tmp_path, new, link):
     assert read_tree(inbox / "data") == NEW
 
 
+@pytest.mark.promise("files")
 def test_modes_are_copied_without_special_bits_and_no_folder_is_widened(inbox, new):
     for name, mode in {"added": 0o6777, "empty": 0o1777, "sub": 0o777, ".": 0o750}.items():
         (new / name).chmod(mode)

@@ -66,6 +66,7 @@ def trust_of(member: Pinned | Authority) -> KeyTrust:
 both = pytest.mark.parametrize("mode", [pinned, certified])
 
 
+@pytest.mark.promise("guests")
 @both
 async def test_libzmqs_sub_reads_a_members_topics_while_its_key_is_admitted(
     debian_libzmq: LibzmqFactory, loopback: str, tmp_path: Path, mode: Mode

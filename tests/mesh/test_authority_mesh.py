@@ -118,6 +118,7 @@ async def test_programs_of_one_member_know_each_other_without_a_connection(
     assert [node._runtime.connections.open().core.peers() for node in nodes] == [(), ()]
 
 
+@pytest.mark.promise("members")
 async def test_members_of_another_authority_do_not_even_see_each_other(
     ca: CertificateAuthority, enter: Factory, tmp_path: Path
 ) -> None:
@@ -155,6 +156,7 @@ async def test_a_revocation_in_one_folder_spreads_and_disconnects_the_member(
     await until((ca.folder / "c" / REVOCATIONS_FILE).exists)
 
 
+@pytest.mark.promise("revocation")
 async def test_a_returning_member_learns_of_revocations(ca: CertificateAuthority, enter: Factory) -> None:
     members = {name: ca.member(name) for name in ("a", "away", "bad")}
     a = await enter(members["a"])
@@ -173,6 +175,7 @@ async def test_a_returning_member_learns_of_revocations(ca: CertificateAuthority
     assert [peer.name for peer in away.peers()] == ["a"]
 
 
+@pytest.mark.promise("documents")
 async def test_forged_and_old_lists_are_ignored_and_reported(
     ca: CertificateAuthority, enter: Factory, tmp_path: Path
 ) -> None:
@@ -211,6 +214,7 @@ async def test_an_older_list_in_the_folder_is_replaced_by_the_current_one(
         caplog.clear()
 
 
+@pytest.mark.promise("expiry")
 async def test_certificates_expire_while_nodes_are_running(ca: CertificateAuthority, enter: Factory) -> None:
     a, b = await enter(ca.member("a")), await enter(ca.member("b", seconds=600))
     await meet(a, b)
@@ -237,6 +241,7 @@ async def test_a_renewed_certificate_is_loaded_from_the_folder(
     assert (await event_of(events, Entered)).peer.name == "b"
 
 
+@pytest.mark.promise("requests")
 async def test_permissions_are_enforced_locally(ca: CertificateAuthority, enter: Factory) -> None:
     sensor = await enter(ca.member("sensor", SENSOR))
     with pytest.raises(PermissionDenied, match=r"publish on temp/\*\*, not 'alarm'"):
@@ -253,6 +258,7 @@ async def test_permissions_are_enforced_locally(ca: CertificateAuthority, enter:
     assert sensor.statistics().offences["permission"] == 5
 
 
+@pytest.mark.promise("publishing", "messages")
 async def test_permissions_are_enforced_by_peers(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -281,6 +287,7 @@ async def test_permissions_are_enforced_by_peers(
     assert a.peers()[0].groups == {"sensors"}
 
 
+@pytest.mark.promise("publishing")
 async def test_last_words_need_permission_too(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -320,6 +327,7 @@ async def test_long_topics_are_cheap_to_check_and_not_cached(
     assert max(len(topic) for _, topic in authorization.permissions._cache) < 1000
 
 
+@pytest.mark.promise("subscribing")
 async def test_subscribers_receive_only_permitted_topics(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -384,6 +392,7 @@ def test_incomplete_folders_are_reported(ca: CertificateAuthority, tmp_path: Pat
         assert keys.secret not in repr(member) + repr(other)
 
 
+@pytest.mark.promise("messages")
 async def test_whispers_that_a_certificate_does_not_permit_are_refused_at_both_ends(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -422,6 +431,7 @@ async def test_services_and_group_keys_work_without_whisper_permission(
                 await group.wait_change()
 
 
+@pytest.mark.promise("messages")
 async def test_a_member_without_group_permission_gets_no_keys_and_is_ignored(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -474,6 +484,7 @@ async def test_only_a_permitted_service_is_suggested(ca: CertificateAuthority, e
             await cook.call("fridge")
 
 
+@pytest.mark.promise("messages")
 async def test_service_permissions_are_enforced_by_peers(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -555,6 +566,7 @@ async def test_members_know_each_other_without_a_connection(ca: CertificateAutho
     assert await a.shout("sensors", b"hello") == 1
 
 
+@pytest.mark.promise("messages")
 async def test_announced_groups_are_filtered_by_permission(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -599,6 +611,7 @@ async def test_a_missing_folder_is_reported_once(
     assert caplog.text.count("continues with the files that it read before") == 1
 
 
+@pytest.mark.promise("authority-key")
 async def test_an_authority_key_rotation_spreads_without_exits(
     ca: CertificateAuthority, enter: Factory
 ) -> None:
@@ -620,6 +633,7 @@ async def test_an_authority_key_rotation_spreads_without_exits(
     await until(lambda: Authority(away.directory).papers.revocations.number == 2)
 
 
+@pytest.mark.promise("subscribing")
 async def test_a_traffic_watch_reports_only_permitted_topics(
     ca: CertificateAuthority, enter: Factory
 ) -> None:
@@ -656,6 +670,7 @@ async def test_a_key_rotation_overrides_a_high_numbered_list_from_a_stolen_key(
     await until(lambda: members[1].read().revocations == newest)
 
 
+@pytest.mark.promise("warnings")
 async def test_a_revoked_machine_logs_its_revocation(
     ca: CertificateAuthority, enter: Factory, caplog: pytest.LogCaptureFixture, timings: dict[str, float]
 ) -> None:

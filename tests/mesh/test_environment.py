@@ -192,6 +192,7 @@ def test_all_readers_refuse_the_same_variables(monkeypatch, read, variables, mes
         read()
 
 
+@pytest.mark.promise("private")
 @pytest.mark.integration
 @pytest.mark.parametrize("create", [*READERS, covey.Node, lambda: covey.Node(secret=None, trust=None)])
 def test_a_member_is_never_open_by_omission(create):
@@ -230,6 +231,7 @@ def test_a_confined_node_ignores_the_variables_for_servers(monkeypatch, argument
     assert settings_of(covey.Node(**arguments, seeds="127.0.0.9"))["seeds"] == ("tcp://127.0.0.9:5670",)
 
 
+@pytest.mark.promise("seeds")
 @pytest.mark.parametrize(
     "create", [covey.Node, covey.Node.from_environment, partial(covey.Node, trust="secret")]
 )
@@ -351,6 +353,7 @@ def dangle(path):
     os.symlink("missing", path)
 
 
+@pytest.mark.promise("private")
 @pytest.mark.integration
 @pytest.mark.parametrize("read", [*READERS, covey.Node])
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """Receivers enforce the permissions of a member that ignores its own certificate.
 
-Requests that other files test are listed in `docs/internals/promises.md`.
+`docs/internals/promises.md` lists all requests, and says how to find the tests in other files.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ async def meet(*nodes: Node) -> None:
     await asyncio.gather(*(node.wait_for_peers(len(nodes) - 1, timeout=60) for node in nodes))
 
 
+@pytest.mark.promise("publishing")
 async def test_it_deletes_nothing_that_others_published(
     ca: CertificateAuthority, enter: Factory, tmp_path: Path
 ) -> None:
@@ -74,6 +75,7 @@ async def test_it_deletes_nothing_that_others_published(
     assert keeper.statistics().offences["permission"] >= 1
 
 
+@pytest.mark.promise("publishing")
 @pytest.mark.parametrize("tries", [False, True])
 async def test_it_serves_nothing_stored_on_topics_that_it_may_not_publish(
     ca, enter, tmp_path, monkeypatch, tries
@@ -97,6 +99,7 @@ async def test_it_serves_nothing_stored_on_topics_that_it_may_not_publish(
         assert bool(reader.statistics().offences["permission"]) == tries
 
 
+@pytest.mark.promise("messages")
 async def test_its_whispers_reach_no_application_disguised_as_keys_of_a_sealed_group(
     ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,6 +120,7 @@ async def test_its_whispers_reach_no_application_disguised_as_keys_of_a_sealed_g
     assert (await event_of(events, Whisper)).data == b"go on"
 
 
+@pytest.mark.promise("publishing")
 async def test_its_counters_are_shown_only_for_topics_that_it_may_publish(
     ca: CertificateAuthority, enter: Factory
 ) -> None:

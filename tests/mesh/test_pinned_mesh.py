@@ -71,6 +71,7 @@ async def test_pinned_members_know_each_other_without_a_connection(pins: Pins, e
     assert (await event_of(b.events(), Shout)).data == b"hello"
 
 
+@pytest.mark.promise("members")
 @pytest.mark.integration
 async def test_adding_and_removing_a_file_admits_and_expels_a_member(
     pins: Pins, enter: Factory, caplog: pytest.LogCaptureFixture
@@ -95,6 +96,7 @@ async def test_adding_and_removing_a_file_admits_and_expels_a_member(
     assert "refuses this node: it does not know this node's key" in caplog.text
 
 
+@pytest.mark.promise("members")
 async def test_other_meshes_and_unknown_keys_are_ignored(pins: Pins, enter: Factory) -> None:
     a = await enter("a", pins.member("a"))
     await enter("elsewhere", pins.member("elsewhere"), mesh="home")
@@ -119,6 +121,7 @@ async def test_a_libzmq_client_is_admitted_by_its_key_alone(pins: Pins, enter: F
         assert await sub.recv_multipart() == [b"t", b"for guests"]
 
 
+@pytest.mark.promise("identity")
 async def test_a_member_cannot_impersonate_another_key(pins: Pins, enter: Factory) -> None:
     a, b = await enter("a", pins.member("a")), await enter("b", pins.member("b"))
     await a.wait_for_peers(1, timeout=60)
@@ -184,6 +187,7 @@ async def test_a_missing_directory_is_reported_once(pins: Pins, caplog: pytest.L
     assert caplog.text.count("no node is accepted") == 1
 
 
+@pytest.mark.promise("warnings")
 @pytest.mark.integration
 async def test_a_removed_member_logs_that_members_do_not_respond(
     pins: Pins,

@@ -27,6 +27,7 @@ async def node(loopback: str) -> AsyncIterator[Node]:
         yield one
 
 
+@pytest.mark.promise("refusals")
 async def test_a_replayed_announcement_is_reported(loopback: str) -> None:
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=60.0):  # this machine may be busy
@@ -47,6 +48,7 @@ async def test_an_announcement_read_late_is_not_reported_as_a_replay(loopback: s
         assert not any(node.statistics().offences.values())
 
 
+@pytest.mark.promise("refusals")
 async def test_an_impostor_at_a_members_endpoint_is_reported(node: Node) -> None:
     async def pose(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(Greeting("NOISE").encode())
@@ -79,6 +81,7 @@ async def test_input_from_a_non_member_incriminates_no_member(node: Node) -> Non
     writer.close()
 
 
+@pytest.mark.promise("refusals")
 async def test_traffic_replayed_on_a_connection_is_reported(loopback: str) -> None:
     """A man in the middle replays the traffic from one member to the other."""
     options: dict[str, Any] = {

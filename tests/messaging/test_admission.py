@@ -136,6 +136,7 @@ class Closable:
     def close(self) -> None: ...
 
 
+@pytest.mark.promise("admission")
 def test_the_oldest_handshake_of_the_largest_source_is_evicted() -> None:
     half_open = HalfOpen(4)
     link = cast("StreamLink", Closable())
@@ -167,6 +168,7 @@ async def guarded(
         yield router, ("127.0.0.1", int(endpoint.rpartition(":")[2]))
 
 
+@pytest.mark.promise("admission")
 async def test_a_source_that_fails_too_often_is_closed_on_accept_and_reported(
     guarded: tuple[Router, tuple[str, int]], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -214,6 +216,7 @@ async def test_a_socket_without_authentication_counts_no_failures(monkeypatch: p
     assert pull.statistics().refused == 0
 
 
+@pytest.mark.promise("admission")
 @pytest.mark.integration
 async def test_honest_clients_sharing_an_address_may_connect_and_reconnect_together(
     monkeypatch: pytest.MonkeyPatch,

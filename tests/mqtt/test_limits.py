@@ -58,6 +58,7 @@ def memory_of(fill):
         tracemalloc.stop()
 
 
+@pytest.mark.promise("limits")
 @pytest.mark.integration
 @pytest.mark.parametrize("name", NAMES.values(), ids=NAMES)
 @pytest.mark.parametrize("table", ["retained", "cleared", "subscriptions", "routes", "queue"])
@@ -202,6 +203,7 @@ async def test_a_client_that_does_not_read_has_bounded_queues(serve, connect, mo
     assert (got, got[-1]) == (sorted(got), 39)
 
 
+@pytest.mark.promise("limits")
 @pytest.mark.integration
 async def test_the_queues_of_all_clients_together_are_bounded(serve, connect, monkeypatch):
     for module in (sessions, broker_module):
@@ -242,6 +244,7 @@ async def protected(serve):
     return port, node, serve.brokers[node], {"user": "lamp", "password": password_of(secret, "covey", "lamp")}
 
 
+@pytest.mark.promise("limits")
 async def test_wrong_passwords_are_counted_and_reported_briefly(protected, connect, caplog):
     port, node, broker, _ = protected
     for number in range(30):
@@ -255,6 +258,7 @@ async def test_wrong_passwords_are_counted_and_reported_briefly(protected, conne
     assert (broker.admission.admits("192.0.2.1"), broker.admission.admits("192.0.2.2")) == (False, True)
 
 
+@pytest.mark.promise("limits")
 async def test_unfinished_connects_have_a_memory_budget_and_a_deadline(protected, connect, monkeypatch):
     monkeypatch.setattr(admission, "_SHARED_BYTES", 100_000)
     port, _, broker, login = protected

@@ -102,6 +102,7 @@ async def test_a_handshake_beyond_its_budget_is_aborted(files):
             )
 
 
+@pytest.mark.promise("tls")
 def test_the_certificate_is_not_an_authority(files):
     certificate = x509.load_pem_x509_certificate(Path(files[0]).read_bytes())
     assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca

@@ -20,6 +20,7 @@ from tests.lan.isolation import is_in_user_namespace
 from tests.marks import not_on_windows
 
 
+@pytest.mark.promise("key-files")
 @not_on_windows("Windows has no permission bits")
 def test_a_secret_that_others_can_replace_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -38,6 +39,7 @@ def test_a_secret_that_others_can_replace_is_reported(
     assert len(caplog.records) == 2
 
 
+@pytest.mark.promise("key-files")
 @not_on_windows("Windows has no permission bits")
 def test_a_pin_directory_writable_by_others_is_refused(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
@@ -91,6 +93,7 @@ def root() -> None:
 root_only = pytest.mark.usefixtures("root")
 
 
+@pytest.mark.promise("key-files")
 @root_only
 def test_files_of_other_users_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     keys = CurveKeys.generate()
@@ -112,6 +115,7 @@ def test_files_of_other_users_are_refused(tmp_path: Path, monkeypatch: pytest.Mo
     Secret.load(tmp_path / "s")
 
 
+@pytest.mark.promise("key-files")
 @not_on_windows("Windows has no permission bits")
 def test_a_pin_directory_with_a_parent_writable_by_others_is_refused(tmp_path: Path) -> None:
     (tmp_path / "shared" / "pins").mkdir(parents=True)

@@ -51,6 +51,7 @@ def test_members_connect_without_knowing_each_others_keys() -> None:
     assert {name: two.peer_metadata[name] for name in DEALER} == DEALER
 
 
+@pytest.mark.promise("members")
 @pytest.mark.parametrize("outsider", [member("lab2"), member(secret=Secret.generate())])
 def test_other_meshes_and_secrets_are_kept_out(outsider: MeshTrust) -> None:
     bob = member()
@@ -60,6 +61,7 @@ def test_other_meshes_and_secrets_are_kept_out(outsider: MeshTrust) -> None:
         meet(bob.client_security(outsider.keys.public_bytes), outsider.server_security())
 
 
+@pytest.mark.promise("guests")
 def test_members_use_only_noise() -> None:
     alice, bob = member(), member()
     assert alice.client_security(bob.keys.public_bytes).new_mechanism(DEALER).names == ("NOISE",)

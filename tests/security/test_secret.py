@@ -189,6 +189,7 @@ NOW = 1_800_000_000
 YEAR = 366 * 86_400
 
 
+@pytest.mark.promise("rotation")
 @pytest.mark.parametrize(
     ("begins", "ends"),
     [

@@ -101,6 +101,7 @@ def test_passphrases_are_not_shown(tmp_path: Path) -> None:
         assert str(error) in crash_report(error)
 
 
+@pytest.mark.promise("no-leaks")
 def test_too_little_memory_shows_no_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     keys = CurveKeys.generate()
     save_keys(keys, tmp_path / "key", {}, passphrase=WORD, cost=CHEAP)
@@ -127,6 +128,7 @@ def test_unexpected_errors_show_their_origin_but_no_secret(
     assert "self.secret_bytes" in crash_report(caught.value)
 
 
+@pytest.mark.promise("no-leaks")
 def test_a_failed_handshake_shows_no_long_term_secret_or_password() -> None:
     keys, psk = CurveKeys.generate(), bytes(range(32))
     server = CurveServer(keys).new_mechanism({})

@@ -39,6 +39,7 @@ async def test_every_kind_of_change_is_reported(tmp_path: Path, monkeypatch) -> 
             assert await watch.wait(60)
 
 
+@pytest.mark.promise("pins")
 async def test_symbolic_link_targets_are_watched(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("covey.system.folder_watch._NOTIFIED_INTERVAL", 3600)
     deploy(tmp_path, "first")

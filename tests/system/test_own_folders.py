@@ -106,6 +106,7 @@ def test_an_authoritys_membership_stays_usable_after_fs_group_alone(machine, tmp
                 Authority(folder)
 
 
+@pytest.mark.promise("key-files")
 @pytest.mark.parametrize(
     ("place", "mode", "is_repaired"),
     [

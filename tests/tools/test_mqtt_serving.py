@@ -70,6 +70,7 @@ for name, options in (("HTTP", {}), ("HTTPS", {"context": context})):
 """
 
 
+@pytest.mark.promise("tls")
 @pytest.mark.lan
 @pytest.mark.parametrize(
     ("options", "expected"),
@@ -94,6 +95,7 @@ async def test_other_machines_send_passwords_in_clear_text_only_with_plain(lan, 
     assert " ".join(probed.output.split()) == expected
 
 
+@pytest.mark.promise("tls")
 @pytest.mark.parametrize(
     ("command", "line", "message"),
     [
@@ -206,6 +208,7 @@ def test_the_printed_password_is_that_of_the_secret_in_force(tmp_path):
     assert result.output.strip() == new
 
 
+@pytest.mark.promise("tokens")
 def test_a_former_password_works_with_a_warning_until_its_grace_period_ends(monkeypatch):
     secret, old, new = rotated(29)
     secret.advance_rotation(now := time.time())

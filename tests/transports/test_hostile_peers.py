@@ -175,6 +175,7 @@ async def test_a_peer_that_does_not_wait_for_its_verdict_loses_nothing() -> None
         raw.close()
 
 
+@pytest.mark.promise("stalls")
 @pytest.mark.integration
 async def test_silent_connections_block_nobody_and_time_out() -> None:
     async with Pull(handshake_ivl=2000) as pull:  # The good client must finish in time on a busy machine.
@@ -188,6 +189,7 @@ async def test_silent_connections_block_nobody_and_time_out() -> None:
         await still_serves(pull)
 
 
+@pytest.mark.promise("admission")
 @pytest.mark.integration
 async def test_a_flood_of_unfinished_handshakes_is_bounded() -> None:
     async with Pull() as pull:

@@ -1,7 +1,7 @@
 """A broker's retained messages, and the parts that change them.
 
 A topic's value reaches a broker from its own clients, as a statement of another broker, and as a kept value or last
-words from the mesh, in any order. `docs/internals/wire/ordering.md` lists the rules that decide which is current.
+words from the mesh, in any order. `docs/internals/ordering.md` lists the rules that decide which is current.
 """
 
 from __future__ import annotations

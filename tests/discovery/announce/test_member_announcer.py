@@ -104,6 +104,7 @@ def test_changes_are_requested_and_disclosed_only_to_members(air: Air) -> None:
                 assert (advertisement.name, advertisement.groups, dict(advertisement.headers)) == ("", (), {})
 
 
+@pytest.mark.promise("announcements")
 def test_a_former_member_that_kept_the_secret_reads_no_names_or_groups(air: Air) -> None:
     a, b, former = (MemberSpeaker(air, number) for number in (1, 2, 3))
     revoked = next_list(RevocationList("lab", 0, 0), [former.key], NOW)
@@ -171,6 +172,7 @@ def test_non_members_and_other_meshes_learn_nothing_and_get_no_reply(air: Air) -
     assert (a.peers, outsider.peers, a.refused) == ({}, {}, [])
 
 
+@pytest.mark.promise("replays")
 def test_replays_revive_no_member(air: Air) -> None:
     a, b = MemberSpeaker(air, 1), MemberSpeaker(air, 2)
     air.announce(a)
@@ -185,6 +187,7 @@ def test_replays_revive_no_member(air: Air) -> None:
     assert b.peers == {}
 
 
+@pytest.mark.promise("identity")
 def test_a_member_can_neither_impersonate_nor_silence_another(air: Air) -> None:
     a, b, cheat = (MemberSpeaker(air, number) for number in (1, 2, 3))
     for speaker in (a, b, cheat):

@@ -55,6 +55,7 @@ def test_only_nodes_that_pinned_a_member_receive_it() -> None:
     assert BOB.public_bytes not in datagram
 
 
+@pytest.mark.promise("identity")
 def test_members_cannot_speak_for_each_other() -> None:
     for departing in (False, True):
         forged = SignedBeacons(sealer(EVE, as_if=BOB), 9).encode(announcement(BOB), departing=departing)
@@ -79,6 +80,7 @@ def test_an_unverifiable_beacon_triggers_a_connection_but_not_a_goodbye() -> Non
     assert hears.decode(bob.encode(announcement(BOB), departing=True)) is Discard.FOREIGN
 
 
+@pytest.mark.promise("replays")
 def test_a_replayed_goodbye_is_stale() -> None:
     stale = []
     core = BeaconCore(announcement(ALICE), listener_codec(), BeaconSettings(burst=()), on_replay=stale.append)

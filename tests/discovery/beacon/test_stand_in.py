@@ -76,6 +76,7 @@ def test_one_thread_answers_for_all_nodes_and_ends_with_the_last(asker):
     blocking_until(lambda: not threads())
 
 
+@pytest.mark.promise("stand-in")
 def test_non_members_replays_and_rubbish_get_no_answer(asker):
     with blocked_node() as (_, port, _):
         call(asker, port, b"outsider", AnnouncementSealer(covey.Secret.generate(), "covey"))
@@ -86,6 +87,7 @@ def test_non_members_replays_and_rubbish_get_no_answer(asker):
         assert [next_answer(asker).echo for _ in range(2)] == [b"repeated", b"the last"]
 
 
+@pytest.mark.promise("stand-in")
 def test_an_address_beyond_the_link_gets_no_answer(asker):
     verdicts = [True, False]
     with blocked_node(lambda _: verdicts.pop()) as (_, port, _):
@@ -106,6 +108,7 @@ def test_a_running_loop_needs_no_answer(asker, monkeypatch):
         assert next_answer(asker).echo == b"blocked!"
 
 
+@pytest.mark.promise("stand-in")
 def test_answers_are_limited(asker, monkeypatch):
     monkeypatch.setattr("covey.discovery.beacon.stand_in.monotonic", lambda: 1.0)
     monkeypatch.setattr("covey.discovery.beacon.stand_in._BLOCKED_AFTER", 0)

@@ -166,6 +166,7 @@ async def test_no_socket_is_closed_while_the_loop_watches_it(network, is_open, m
     assert not any(found)
 
 
+@pytest.mark.promise("admission")
 async def test_silent_connections_to_the_mailbox_do_not_block_answers(network):
     caller, _ = network.join(1, is_open=True), network.join(2, is_open=False)
     with ExitStack() as stack:

@@ -166,6 +166,7 @@ async def test_a_recorded_call_to_the_hub_itself_is_refused(hub):
     assert await read_exactly(await hub.connect(call), 1) == bytes((CallAnswer.UNKNOWN,))
 
 
+@pytest.mark.promise("replays")
 async def test_a_request_that_was_recorded_at_another_hub_is_refused(hub):
     invite = encode(Invite(CALLER, LATER, 69, b"x" * 16), Unsealed())
     sock = await hub.connect(invite + invite)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from uuid import UUID
 
+import pytest
+
 from covey.discovery.relay.framing import UNKNOWN_NONCE
 from covey.discovery.relay.sequences import ReplayWindow
 from covey.discovery.relay.switchboard import MAX_PAIRS, MAX_PAIRS_PER_MEMBER, Switchboard
@@ -49,6 +51,7 @@ def test_a_member_stays_registered_while_one_of_its_connections_lasts():
     assert board.clients_of(MEMBER) == []
 
 
+@pytest.mark.promise("identity")
 def test_a_member_and_all_members_have_limits():
     board = Switchboard(NONCE)
     assert sum(board.reserve(MEMBER) for _ in range(100)) == MAX_PAIRS_PER_MEMBER

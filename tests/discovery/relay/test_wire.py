@@ -47,6 +47,7 @@ def test_messages_are_read_as_they_were_written(message):
     assert content_size(data[:7]) == len(data) - 7
 
 
+@pytest.mark.promise("replays")
 @pytest.mark.parametrize("message", [message for message in MESSAGES if isinstance(message, Sealed)])
 def test_no_sealed_message_is_valid_as_another_kind(message):
     data = encode(message, Unsealed())

@@ -14,6 +14,7 @@ from tests.mesh.key_helpers import CertificateAuthority
 pytestmark = pytest.mark.lan
 
 
+@pytest.mark.promise("floods")
 @pytest.mark.parametrize(("mode", "addresses"), [("secret", 1), ("secret", 50), ("authority", 1)])
 async def test_members_keep_working_and_accept_nothing_from_an_attacker(
     lan: LanFactory, tmp_path: Path, mode: str, addresses: int

@@ -80,6 +80,7 @@ async def test_any_member_lists_the_machines_that_are_off(paired):
     assert any(row.startswith("laptop") and row.endswith("not running") for row in table)
 
 
+@pytest.mark.promise("durable")
 async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     office, cellar, spare, laptop = await paired("office", "cellar", "spare", "laptop")
     await cellar.serve()
@@ -103,6 +104,7 @@ async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     assert await laptop.may_call(cellar)
 
 
+@pytest.mark.promise("catching-up")
 @pytest.mark.parametrize("path", ["firewall", "seed"])
 async def test_a_machine_that_hears_no_broadcasts_catches_up_by_itself(paired, path):
     office, desktop, _ = await paired("office", "desktop", "laptop")
@@ -116,6 +118,7 @@ async def test_a_machine_that_hears_no_broadcasts_catches_up_by_itself(paired, p
     assert await desktop.may_call(office)
 
 
+@pytest.mark.promise("copies")
 async def test_a_removal_that_cannot_work_changes_nothing(paired, tmp_path):
     office, cellar, laptop = await paired("office", "cellar", "laptop")
     secret = (office.folder / "secret").read_text()

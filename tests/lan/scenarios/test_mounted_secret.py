@@ -24,6 +24,7 @@ with covey.blocking.Node():
 """
 
 
+@pytest.mark.promise("new-secret")
 async def test_it_follows_a_new_secret_and_reports_a_replaced_file(lan: LanFactory, tmp_path: Path) -> None:
     (host,) = lan(["container"]).hosts
     file, mounted, other = (str(tmp_path / name) for name in ("secret", "mounted", "other"))

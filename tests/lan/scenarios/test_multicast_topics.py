@@ -117,6 +117,7 @@ def datagrams_in(capture):
     return [(socket.inet_ntoa(frame[30:34]), frame[42:]) for frame in udp if frame[36:38] == PORT.to_bytes(2)]
 
 
+@pytest.mark.promise("capture")
 async def test_a_busy_topic_survives_loss_and_a_cut(studio):
     many, single = studio.hosts
     await studio.start(many, 3)
@@ -142,6 +143,7 @@ async def test_a_busy_topic_survives_loss_and_a_cut(studio):
     assert await studio.settle() == {0}
 
 
+@pytest.mark.promise("forged-multicast")
 async def test_forged_and_replayed_datagrams_are_reported_and_cost_no_message(studio):
     viewers, outsider = studio.hosts
     await studio.start(viewers, 4)
@@ -218,6 +220,7 @@ async def test_topics_go_by_multicast_over_ipv6_in_an_open_mesh(studio):
     assert await studio.settle() == {0}
 
 
+@pytest.mark.promise("multicast-keys")
 async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, tmp_path):
     ca, (viewers, spy_host) = CertificateAuthority(tmp_path), studio.hosts
     members = {name: ca.member(name) for name in ("camera", "viewer", "spy")}

@@ -100,6 +100,7 @@ def _beacon_socket(host: Host, port: int = 5670) -> socket.socket:
     return end
 
 
+@pytest.mark.promise("replays")
 async def test_replayed_beacons_and_departures_disturb_nobody_in_a_secret_mesh(
     remote: RemoteFactory, lan: LanFactory, sniffers: list[socket.socket], tmp_path: Path
 ) -> None:
@@ -170,6 +171,7 @@ async def test_services_are_found_and_called_across_the_lan_and_a_killed_provide
     assert await a.ask("call", service="echo", data="4") == "c 4"
 
 
+@pytest.mark.promise("capture")
 async def test_a_capture_of_a_secret_mesh_contains_no_plaintext(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path
 ) -> None:

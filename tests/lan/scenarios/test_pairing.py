@@ -100,6 +100,7 @@ async def test_the_plain_code_pairs_two_machines(lan, home, tmp_path, arrange, i
     assert secret_of(first, tmp_path) == secret_of(second, tmp_path)
 
 
+@pytest.mark.promise("invitations")
 async def test_a_waiting_invitation_sends_the_secret_that_its_machine_has_by_then(lan, home, tmp_path):
     kitchen, cellar, attic = lan(["kitchen", "cellar", "attic"]).hosts
     _, code = await invite(cellar, home)

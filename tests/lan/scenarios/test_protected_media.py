@@ -75,6 +75,7 @@ def members_of(mode: str, folder: Path, names: tuple[str, ...]) -> list[list[str
     return [[f"authority={folder / name}"] for name in names]
 
 
+@pytest.mark.promise("capture")
 @pytest.mark.parametrize("name", MEDIA)
 @pytest.mark.parametrize("mode", ["secret", "pinned", "authority"])
 async def test_a_capture_of_any_medium_contains_no_plaintext(
@@ -108,6 +109,7 @@ async def test_a_capture_of_any_medium_contains_no_plaintext(
         assert node.uuid.encode() not in captured.lower()
 
 
+@pytest.mark.promise("revocation")
 @pytest.mark.parametrize("name", MEDIA)
 async def test_a_revoked_member_is_excluded_on_every_medium(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, stack: AsyncExitStack, name: str

@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.lan, pytest.mark.newest_python]
 README = (Path(__file__).parents[3] / "README.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.promise("private")
 async def test_two_machines_join_and_exchange_encrypted_messages(lan, tmp_path):
     hosts = {host.name: host for host in lan(["kitchen", "cellar", "outsider"]).hosts}
 

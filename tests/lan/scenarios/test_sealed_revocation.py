@@ -56,6 +56,7 @@ async def start(remote: RemoteFactory, lan: LanFactory, options: list[list[str]]
     return nodes
 
 
+@pytest.mark.promise("multicast-keys")
 @pytest.mark.parametrize(
     ("mode", "reason"), [(certified, "revoked"), (pinned, "unpinned")], ids=["revoked", "unpinned"]
 )

@@ -21,6 +21,7 @@ __all__ = ["remote"]
 pytestmark = pytest.mark.lan
 
 
+@pytest.mark.promise("capture")
 @pytest.mark.parametrize("mode", ["pinned", "authority"])
 async def test_a_capture_contains_no_plaintext(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, mode: str
@@ -62,6 +63,7 @@ async def test_a_capture_contains_no_plaintext(
         assert key.public_bytes not in captured
 
 
+@pytest.mark.promise("pins")
 async def test_pins_take_effect_while_nodes_run(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path
 ) -> None:
@@ -81,6 +83,7 @@ async def test_pins_take_effect_while_nodes_run(
     assert await a.ask("peers") == []
 
 
+@pytest.mark.promise("revocation")
 async def test_a_revoked_member_is_cut_off(remote: RemoteFactory, lan: LanFactory, tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path)
     names = ("a", "b", "c", "bad")

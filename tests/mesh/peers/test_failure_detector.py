@@ -250,6 +250,7 @@ def test_a_vouch_no_newer_than_our_own_evidence_is_ignored() -> None:
     assert watch.names()[-1] == "Exited expired"
 
 
+@pytest.mark.promise("vouching")
 def test_a_peer_that_only_others_hear_is_kept_as_long_as_they_do_within_bounds() -> None:
     watch = Watch()
     watch.meet(ONE)

@@ -74,6 +74,7 @@ async def test_an_entry_that_a_command_has_stored_reaches_the_peers(start, tmp_p
     assert (stored, stored.member.digest) == (FIRST, outcome.record.digest)
 
 
+@pytest.mark.promise("catching-up")
 @pytest.mark.parametrize("order", [("office", "cellar", "laptop"), ("laptop", "cellar", "office")])
 async def test_nodes_with_an_older_secret_catch_up_or_learn_of_their_removal(start, order, caplog):
     listings = dict(zip(("office", "cellar", "laptop"), mesh_of("office", "cellar", "laptop"), strict=True))
@@ -85,6 +86,7 @@ async def test_nodes_with_an_older_secret_catch_up_or_learn_of_their_removal(sta
     assert "this machine was removed" in caplog.text
 
 
+@pytest.mark.promise("durable")
 async def test_a_running_node_repairs_a_restored_backup(start, tmp_path):
     first, second = mesh_of("office", "laptop")
     await asyncio.to_thread(save, first, tmp_path / "backup")

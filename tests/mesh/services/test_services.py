@@ -150,6 +150,7 @@ async def test_calling_a_service_that_nobody_offers_raises(enter: Factory) -> No
         await a.call("x", timeout=0)
 
 
+@pytest.mark.promise("calls")
 async def test_a_caller_sees_only_the_intended_details_of_a_handlers_error(
     enter: Factory, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -447,6 +448,7 @@ async def test_service_whispers_are_hidden_from_applications_and_malformed_ones_
     assert (counters.malformed, counters.answers_late) == (5, 2)
 
 
+@pytest.mark.promise("calls")
 async def test_only_the_called_provider_can_answer(enter: Factory) -> None:
     a, b, c = [await enter(name) for name in "abc"]
     stuck = Stuck()

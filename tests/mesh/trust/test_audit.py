@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from covey.mesh import Offence, Refused
 from covey.mesh.trust.audit import Audit
 
 
+@pytest.mark.promise("refusals")
 def test_repeats_are_aggregated() -> None:
     reports: list[Refused] = []
     audit = Audit(reports.append)
@@ -29,6 +32,7 @@ def test_different_offences_are_reported_separately() -> None:
     assert [report.total for report in reports] == [1, 2, 1]
 
 
+@pytest.mark.promise("refusals")
 def test_reports_are_rate_limited() -> None:
     reports: list[Refused] = []
     audit = Audit(reports.append)

@@ -67,6 +67,7 @@ async def test_root_also_saves_the_list_for_the_machine(ca, tmp_path, monkeypatc
     assert Authority(machine).papers.revocations.encode() == (news if "heard" in case else before)
 
 
+@pytest.mark.promise("revocation")
 async def test_a_revocation_is_remembered_though_the_folder_is_read_only(
     ca: CertificateAuthority, mount_read_only: Callable[[str], None], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -133,6 +134,7 @@ def test_a_list_of_an_old_key_never_replaces_one_of_the_new_key(ca: CertificateA
     assert robot.read().revocations == newest
 
 
+@pytest.mark.promise("expiry")
 async def test_setting_the_clock_back_does_not_revive_expired_certificates(ca: CertificateAuthority) -> None:
     """The authority signed a document after the certificate had expired, which proves that the time has passed."""
     robot, guest = ca.member("robot"), ca.member("guest", seconds=60)
@@ -159,6 +161,7 @@ def test_a_machine_without_a_clock_uses_the_signed_time(
     assert "clock is behind" in caplog.text
 
 
+@pytest.mark.promise("expiry")
 async def test_a_forward_clock_jump_expels_and_a_correction_readmits(ca: CertificateAuthority) -> None:
     robot, other = ca.member("robot", seconds=10 * DAY), ca.member("other", seconds=3600)
     clock = [time.time()]
@@ -171,6 +174,7 @@ async def test_a_forward_clock_jump_expels_and_a_correction_readmits(ca: Certifi
     assert trust.verdict(other.keys.public_bytes, shown) == ""
 
 
+@pytest.mark.promise("revocation")
 async def test_an_old_revocation_list_is_reported_once(
     ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -198,6 +202,7 @@ async def test_announcements_are_sealed_for_the_current_list_despite_a_later_sto
     await run_until(trust, lambda _: trust._epochs.sealing_number == 1, new_secret=0.0)
 
 
+@pytest.mark.promise("warnings")
 async def test_a_certificate_that_expires_soon_is_reported_once(
     ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
 ) -> None:

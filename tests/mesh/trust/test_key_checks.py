@@ -17,6 +17,7 @@ def peer(number: int, key: bytes, machine: str | None) -> Peer:
     return Peer(UUID(int=number), "p", f"tcp://10.0.0.{number}:1", headers, public_key=key)
 
 
+@pytest.mark.promise("warnings")
 @pytest.mark.parametrize("key", [OURS, THEIRS])
 def test_a_key_that_stays_on_two_machines_is_reported_once(
     key: bytes, caplog: pytest.LogCaptureFixture

@@ -17,6 +17,7 @@ from tests.mesh.key_helpers import Pins
 from tests.security.helpers import are_ready, run_handshake
 
 
+@pytest.mark.promise("guests")
 def test_curve_is_accepted_only_from_guests(tmp_path: Path) -> None:
     pins, guest = Pins(tmp_path), CurveKeys.generate()
     home, away = pins.member("a"), pins.member("b")
@@ -38,6 +39,7 @@ def test_curve_is_accepted_only_from_guests(tmp_path: Path) -> None:
                 run_handshake(client, server, trust)
 
 
+@pytest.mark.promise("identity")
 def test_a_client_can_claim_only_uuids_of_its_own_key(tmp_path: Path) -> None:
     pins = Pins(tmp_path)
     other, away, home = pins.member("c"), pins.member("b"), pins.member("a")

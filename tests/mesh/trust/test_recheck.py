@@ -177,6 +177,7 @@ async def assert_excluded(members, owner, traffic, count):
     assert traffic.kinds("target", 2 + _ROUNDS // 2) == set()
 
 
+@pytest.mark.promise("changes")
 @pytest.mark.parametrize("closed", [None, "target", "owner"])
 @pytest.mark.parametrize("change", CHANGES)
 async def test_a_change_of_trust_ends_all_connections_of_that_member(tmp_path, loopback, change, closed):

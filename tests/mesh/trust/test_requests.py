@@ -34,6 +34,7 @@ def join(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[str], Trus
     return lambda name: PinnedTrust(type(members[name])(pins.pinned, members[name].keys), "lab")
 
 
+@pytest.mark.promise("identity")
 def test_members_cannot_impersonate_each_other_to_a_hub(join: Callable[[str], Trust]) -> None:
     hub, robot, thief = (join(name) for name in ("hub", "robot", "thief"))
     uuid = robot.new_id()

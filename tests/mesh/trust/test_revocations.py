@@ -72,6 +72,7 @@ def logged(text: str) -> Iterator[asyncio.Event]:
         log.setLevel(level)
 
 
+@pytest.mark.promise("restriction")
 async def test_a_narrower_certificate_ends_what_it_no_longer_permits(
     ca: CertificateAuthority, enter: Callable[..., Any]
 ) -> None:
@@ -120,6 +121,7 @@ async def test_a_narrower_certificate_ends_what_it_no_longer_permits(
         assert (await take(heard_by_a))[0].topic == "temp/y"
 
 
+@pytest.mark.promise("restriction")
 async def test_a_wider_certificate_admits_what_was_refused(
     ca: CertificateAuthority, enter: Callable[..., Any]
 ) -> None:
@@ -155,6 +157,7 @@ async def test_an_expired_certificate_is_named_as_the_reason_for_denial(
     assert a.groups == {"g"}
 
 
+@pytest.mark.promise("restriction")
 async def test_a_superseded_certificate_permits_nothing(
     ca: CertificateAuthority, enter: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,6 +181,7 @@ async def test_a_superseded_certificate_permits_nothing(
 LISTENER = Permissions(groups=Patterns(("hear:**",)))
 
 
+@pytest.mark.promise("messages")
 async def test_a_receive_only_member_cannot_send_to_groups(
     enter: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -211,6 +215,7 @@ def hear(group: NodeGroup, record: bytes) -> list[list[bytes]] | None:
     return group.keys.receiver.open(record, asyncio.get_running_loop().time())
 
 
+@pytest.mark.promise("messages")
 async def test_a_receive_only_member_of_a_sealed_group_has_no_sending_keys(
     ca: CertificateAuthority, enter: Callable[..., Any]
 ) -> None:

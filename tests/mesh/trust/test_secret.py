@@ -36,6 +36,7 @@ def authenticator(may_claim):
     return SecretTrust(Secret.generate(), "lab").server_security(may_claim).authenticator
 
 
+@pytest.mark.promise("identity")
 def test_a_member_cannot_impersonate_another() -> None:
     trust = authenticator(lambda uuid, key: (uuid, key) == (UUID(int=5), KEY))
     assert trust(request(KEY, NODE)).status == 200
@@ -43,6 +44,7 @@ def test_a_member_cannot_impersonate_another() -> None:
     assert trust(request(KEY, b"\x01" + UUID(int=6).bytes)).status == 400
 
 
+@pytest.mark.promise("identity")
 def test_a_subscriber_claims_no_other_members_uuid() -> None:
     trust = authenticator(lambda uuid, key: (uuid, key) == (UUID(int=5), KEY))
     for uuid, status in ((UUID(int=5), 200), (UUID(int=6), 400)):
@@ -56,6 +58,7 @@ def test_connections_without_a_nodes_identity_need_membership_only() -> None:
         assert trust(request(KEY, identity)).status == 200
 
 
+@pytest.mark.promise("cost")
 @pytest.mark.parametrize("mechanism", ["CURVE", "NOISE"])
 async def test_a_non_members_hello_costs_no_curve_operation(
     loopback: str, monkeypatch: pytest.MonkeyPatch, mechanism: str
@@ -118,6 +121,7 @@ async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
     assert trust.list_number == sender.successor.begins
 
 
+@pytest.mark.promise("rotation")
 @pytest.mark.integration
 async def test_a_member_cannot_postpone_a_rotation(tmp_path: Path, loopback: str) -> None:
     now = int(time.time())

@@ -119,6 +119,7 @@ def test_the_output_is_bounded(monkeypatch):
     assert b"more than 100 bytes" in to_payload(*encode_value(["\0" * 50]))
 
 
+@pytest.mark.promise("invalid-data")
 def test_mutated_values_give_one_line_of_json():
     rng = random.Random(1)
     samples = [encode_value(value) for value, _ in VALUES[:-1]]

@@ -350,6 +350,7 @@ async def test_a_late_will_does_not_replace_what_its_client_has_retained_elsewhe
     await until(lambda: [retained_at(serve, node, "state") for node in (one, other)] == [b"online"] * 2)
 
 
+@pytest.mark.promise("invalid-data")
 async def test_a_broker_takes_only_the_valid_statements_of_another(serve, connect, loopback):
     port, node = await serve()
     message = {

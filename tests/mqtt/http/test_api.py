@@ -234,6 +234,7 @@ async def test_an_answer_has_the_type_of_its_value(http, loopback, answer, body,
             assert (await response.read(), response.content_type) == (body, content_type)
 
 
+@pytest.mark.promise("invalid-data")
 @pytest.mark.integration
 async def test_every_value_is_one_event_and_one_entry(http):
     forged = b'0}\n\ndata: {"topic":"alarm"}\n\n'
@@ -375,6 +376,7 @@ async def test_a_websocket_that_closes_without_waiting_for_connack_is_heard(http
         assert (await asyncio.wait_for(anext(messages), 20)).data == b"on"
 
 
+@pytest.mark.promise("tokens")
 @pytest.mark.integration
 async def test_a_token_reads_but_does_not_write_and_expires(http, monkeypatch):
     options, login = protected()
@@ -393,6 +395,7 @@ async def test_a_token_reads_but_does_not_write_and_expires(http, monkeypatch):
             assert await status_of(session.get("/topics/", params={"token": wrong})) == 401
 
 
+@pytest.mark.promise("tls")
 @pytest.mark.integration
 async def test_other_machines_must_use_https(http, tmp_path, monkeypatch):
     monkeypatch.setattr(api, "_is_loopback", lambda _: False)
@@ -415,6 +418,7 @@ async def test_other_machines_must_use_https(http, tmp_path, monkeypatch):
             assert await socket.receive_bytes() == b"\x20\x02\0\x04"
 
 
+@pytest.mark.promise("limits")
 async def test_an_anonymous_client_has_a_deadline_a_size_limit_and_one_request(http, monkeypatch, caplog):
     async with http(**protected()[0]) as (_, _, port):
         request = b"GET /topics/ HTTP/1.1\r\nHost: x\r\n"
@@ -426,6 +430,7 @@ async def test_an_anonymous_client_has_a_deadline_a_size_limit_and_one_request(h
     assert "Traceback" not in caplog.text
 
 
+@pytest.mark.promise("limits")
 async def test_a_websocket_cannot_send_a_large_frame_before_connect(http):
     async with http(**protected()[0]) as (_, _, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -594,6 +599,7 @@ async def test_a_page_speaks_mqtt_with_its_usual_library(http, devtools_port):
         assert [message.value for message in await node.get("lamp/")] == ["on"]
 
 
+@pytest.mark.promise("origins")
 @pytest.mark.integration
 @pytest.mark.xdist_group("other-sites")
 async def test_a_foreign_page_gets_nothing_and_changes_nothing(http, devtools_port):

@@ -211,11 +211,13 @@ PATHS = [
 ]
 
 
+@pytest.mark.promise("clients")
 @pytest.mark.parametrize(("path", "via", "kind"), PATHS)
 async def test_permissions_hold_on_every_path(site, path, via, kind):
     assert await path(site, via, kind) == ALLOWED
 
 
+@pytest.mark.promise("sessions")
 @pytest.mark.parametrize("where", ["same broker", "other broker"])
 async def test_a_session_belongs_to_the_guest_that_created_it(site, where):
     port = site.port if where == "same broker" else (await site.other_broker())[0]
@@ -230,6 +232,7 @@ async def test_a_session_belongs_to_the_guest_that_created_it(site, where):
     assert (await site.client("boss", "door", port=port, **lasting)).connack[0] == 1
 
 
+@pytest.mark.promise("clients")
 async def test_revocation_ends_everything_that_a_guest_has_open(site):
     member, boss = await site.member(), await site.client("boss")
     await boss.subscribe("lamp/#")
@@ -251,6 +254,7 @@ async def test_revocation_ends_everything_that_a_guest_has_open(site):
     await boss.sync()
 
 
+@pytest.mark.promise("brokers")
 async def test_a_member_gains_nothing_by_acting_as_a_broker(serve, connect, loopback, tmp_path):
     ca, topics = CertificateAuthority(tmp_path), Patterns(("lamp/**", "$covey/**"))
     (port, node), (_, other) = [await serve(name, trust=ca.member(name)) for name in ("one", "other")]
@@ -284,6 +288,7 @@ async def test_a_member_gains_nothing_by_acting_as_a_broker(serve, connect, loop
         assert (asked, inbox_of(overheard).take_all()) == ([], [])
 
 
+@pytest.mark.promise("clients")
 async def test_a_broker_with_a_limited_certificate_serves_its_topics_and_refuses_others(
     serve, connect, loopback, tmp_path
 ):

@@ -92,6 +92,7 @@ async def test_a_file_that_is_deleted_while_it_is_open_is_written_again(tmp_path
     await file.close()
 
 
+@pytest.mark.promise("broker-file")
 @not_on_windows("Windows has no modes")
 async def test_an_existing_file_and_its_journal_become_private(tmp_path):
     path = tmp_path / "retained.db"

@@ -159,6 +159,7 @@ def test_a_recorded_cookie_is_rejected_on_another_connection() -> None:
         second.receive_command(drain(one)[0])
 
 
+@pytest.mark.promise("cost")
 def test_a_hello_flood_is_cheap_for_the_guest_server_and_guests_still_connect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -293,6 +294,7 @@ def _with_vouch(said: object, *, signer: CurveKeys = CLIENT, match: str = "vouch
         two.receive_command(make_command(b"INITIATE", content[32:] + nonce + box))
 
 
+@pytest.mark.promise("handshakes")
 @pytest.mark.integration
 def test_every_flipped_byte_of_every_command_ends_the_handshake() -> None:
     for step, length in enumerate(SIZES):

@@ -33,6 +33,7 @@ def get_password(service, name):
 """
 
 
+@pytest.mark.promise("passphrase")
 @not_on_windows("Windows has no permission bits")
 def test_a_protected_secret_requires_its_passphrase(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
@@ -54,6 +55,7 @@ def test_a_protected_secret_requires_its_passphrase(tmp_path: Path) -> None:
     assert (facts.protection, dict(facts.metadata)) == (Protection.PASSPHRASE, META)
 
 
+@pytest.mark.promise("no-leaks")
 def test_nothing_secret_is_in_the_tracebacks(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
     save_keys(keys, tmp_path / "k", META, passphrase=b"correct horse", cost=CHEAP)

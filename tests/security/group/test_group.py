@@ -156,6 +156,7 @@ def test_a_silent_member_delays_a_new_epoch_by_a_second_at_most() -> None:
     assert open_record(members["gone"], seal(members["a"], now=10.0 + SWITCH_AFTER)) is None
 
 
+@pytest.mark.promise("multicast-keys")
 def test_membership_churn_does_not_delay_a_removal() -> None:
     members = make_members("a", "b", "left", "restless")
     first = members["a"]
@@ -303,6 +304,7 @@ def test_a_key_message_for_another_group_is_a_protocol_error() -> None:
     assert open_record(members["b"], seal(members["a"])) == [MESSAGE]
 
 
+@pytest.mark.promise("multicast-keys")
 @pytest.mark.parametrize("speaks", [True, False])
 def test_a_removed_member_cannot_send_with_keys_that_it_retained(speaks: bool) -> None:
     members = make_members("a", "b", "gone")
@@ -320,6 +322,7 @@ def test_a_removed_member_cannot_send_with_keys_that_it_retained(speaks: bool) -
     assert open_record(members["b"], forged, 11.0 + PREVIOUS_EPOCH_GRACE) == []
 
 
+@pytest.mark.promise("sealed-groups")
 @pytest.mark.parametrize("sign", [False, True])
 @pytest.mark.parametrize("is_first", [False, True])
 def test_a_member_cannot_silence_another_by_distributing_its_keys(sign: bool, is_first: bool) -> None:
@@ -360,6 +363,7 @@ def test_keys_distributed_by_two_members_open_a_record_once(sign: bool) -> None:
     assert open_record(c, record) == []
 
 
+@pytest.mark.promise("sealed-groups")
 def test_records_from_non_members_are_rejected() -> None:
     members, outsider = make_members("a", "b"), SealedGroup("lab")
     ((_, handed),) = outsider.welcome("b")
@@ -371,6 +375,7 @@ def test_records_from_non_members_are_rejected() -> None:
     assert open_record(members["b"], seal(outsider)) == [MESSAGE]
 
 
+@pytest.mark.promise("sealed-groups")
 @pytest.mark.parametrize("way", ["asks", "is welcomed again"])
 def test_a_restarted_member_rejects_replays(way: str) -> None:
     members = make_members("a", "b")
@@ -392,6 +397,7 @@ def _names(record: bytes) -> bytes:
     return record[2 : HEADER.size]
 
 
+@pytest.mark.promise("sealed-groups")
 @pytest.mark.integration
 @forks_with_threads
 def test_a_forked_process_uses_its_own_keys() -> None:
@@ -420,6 +426,7 @@ def test_a_forked_process_uses_its_own_keys() -> None:
     assert open_record(members["b"], said[end:-1]) == [[b"weather", b"from the child"]]
 
 
+@pytest.mark.promise("sealed-groups")
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy])
 def test_a_copy_uses_its_own_keys(copied: Callable[[GroupSender], GroupSender]) -> None:
     members = make_members("a", "b")

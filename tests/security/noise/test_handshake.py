@@ -110,6 +110,7 @@ def test_records_flow_in_both_directions(make: Make) -> None:
         one.open_records(b"".join(one.seal_records([b"reflected"])), [])
 
 
+@pytest.mark.promise("forward-secrecy")
 @every_pattern
 def test_long_term_keys_cannot_decrypt_a_recorded_connection(make: Make) -> None:
     ends = make()
@@ -135,6 +136,7 @@ def test_the_client_chooses_the_suite(cipher: str, hash_name: str) -> None:
     assert cipher in repr(client)
 
 
+@pytest.mark.promise("handshakes")
 @pytest.mark.parametrize("make", ["default", "AEGIS"])
 @pytest.mark.parametrize(
     ("client_has_aes", "server_has_aes", "expected"),
@@ -186,6 +188,7 @@ def test_the_prologue_binds_the_choice_even_behind_the_gate() -> None:
         one.receive_command(drain(two)[0])
 
 
+@pytest.mark.promise("handshakes")
 @pytest.mark.integration
 @every_pattern
 def test_every_flipped_byte_of_every_command_ends_the_handshake(make: Make) -> None:
@@ -261,6 +264,7 @@ def test_the_gate_rejects_clients_without_the_psk() -> None:
         assert drain(two) == []
 
 
+@pytest.mark.promise("cost")
 def test_failing_the_gate_costs_no_key_exchange(monkeypatch: pytest.MonkeyPatch) -> None:
     """No key is generated or examined: an outsider costs only the gate's hash."""
     hellos = [
@@ -290,6 +294,7 @@ def flooded(server: NoiseServer, hello: bytes) -> NoiseServer:
     return server
 
 
+@pytest.mark.promise("cost")
 @pytest.mark.parametrize(
     "make_client",
     [
@@ -310,6 +315,7 @@ def test_clients_connect_with_a_cookie_during_a_hello_replay_flood(
     assert are_ready(one, two)
 
 
+@pytest.mark.promise("cost")
 def test_under_load_a_recorded_hello_costs_no_key_exchange(monkeypatch: pytest.MonkeyPatch) -> None:
     client = NoiseClient(CLIENT, psk=PSK)
     recorded = drain(client.new_mechanism(DEALER))[0]

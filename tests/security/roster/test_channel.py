@@ -73,6 +73,7 @@ def test_a_message_that_lacks_its_last_piece_is_refused():
         called.open(calling.seal(bytes(70_000))[:65_535])
 
 
+@pytest.mark.promise("removal")
 def test_nobody_can_present_another_members_entry():
     office, laptop = mesh_of("office", "laptop")
     calling, called, _ = connect(laptop, office)
@@ -80,6 +81,7 @@ def test_nobody_can_present_another_members_entry():
         called.open_chain(calling.seal(encode(office.roster.chain(office.id))))
 
 
+@pytest.mark.promise("lists")
 def test_an_outsider_costs_no_key_exchange_and_opens_no_notice(monkeypatch):
     office = found()
     outsider = replace(office, roster=replace(office.roster, origin=bytes(32)))

@@ -83,6 +83,7 @@ class World:
                 assert removal not in roster.removal_ids or roster.secret not in self.seen[target]
 
 
+@pytest.mark.promise("removal")
 @pytest.mark.parametrize("seed", range(20))
 def test_no_excluded_key_gets_a_later_secret_and_merging_in_any_order_agrees(seed):
     world = World(seed)
@@ -110,6 +111,7 @@ def test_no_excluded_key_gets_a_later_secret_and_merging_in_any_order_agrees(see
         assert not accept_each_other or one.roster == other.roster
 
 
+@pytest.mark.promise("removal")
 def test_removals_on_both_sides_of_a_partition_lead_to_a_third_secret():
     office, workshop, laptop, tablet = mesh_of("office", "workshop", "laptop", "tablet")
     office, workshop = remove(office, tablet), remove(workshop, laptop)
@@ -120,6 +122,7 @@ def test_removals_on_both_sides_of_a_partition_lead_to_a_third_secret():
     assert tell(office, workshop).roster == office.roster
 
 
+@pytest.mark.promise("removal")
 def test_only_the_entries_that_the_remover_knew_stay_and_those_that_were_paired_later():
     office, cellar, laptop = mesh_of("office", "cellar", "laptop")
     cellar, unknown = invite(cellar, "unknown")
@@ -129,6 +132,7 @@ def test_only_the_entries_that_the_remover_knew_stay_and_those_that_were_paired_
     assert tell(later, office).roster.members.keys() == {office.id, cellar.id, later.id}
 
 
+@pytest.mark.promise("removed")
 def test_a_removed_machine_learns_only_its_removal():
     office, laptop = mesh_of("office", "laptop")
     office, _ = invite(remove(office, laptop), "later")
@@ -136,6 +140,7 @@ def test_a_removed_machine_learns_only_its_removal():
     assert not tell(office, laptop).is_member
 
 
+@pytest.mark.promise("removed")
 def test_a_removed_machine_cannot_choose_the_secret_of_a_member_that_has_not_heard():
     office, cellar, laptop = mesh_of("office", "cellar", "laptop")
     office = remove(office, laptop)
@@ -147,6 +152,7 @@ def test_a_removed_machine_cannot_choose_the_secret_of_a_member_that_has_not_hea
     assert chosen not in (cellar.roster.secret, tell(cellar, office).roster.secret)
 
 
+@pytest.mark.promise("removed")
 def test_a_removed_machine_can_neither_invite_nor_remove():
     office, cellar, laptop = mesh_of("office", "cellar", "laptop")
     office = remove(office, laptop)
@@ -158,6 +164,7 @@ def test_a_removed_machine_can_neither_invite_nor_remove():
     assert tell(remove(laptop, cellar), office) == office
 
 
+@pytest.mark.promise("lists")
 @pytest.mark.parametrize(
     ("change", "cause"),
     [({"signature": bytes(64)}, "wrong signature"), ({"inviter": b"x" * 16}, "unknown inviter")],
@@ -169,6 +176,7 @@ def test_a_forged_entry_is_refused(change, cause):
         office.roster.adding([replace(laptop.roster.by_id[laptop.id], **change)])
 
 
+@pytest.mark.promise("lists")
 def test_a_damaged_list_is_refused_with_the_cause():
     office, laptop = mesh_of("office", "laptop")
     data = encode(remove(office, laptop).roster)

@@ -48,6 +48,7 @@ def refuse_writes(monkeypatch, folder):
     monkeypatch.setattr(key_file, "write_file", write_file)
 
 
+@pytest.mark.promise("copies")
 def test_the_secrets_file_has_no_key_and_changes_only_with_the_secret(path, remove_laptop):
     written = os.stat(path).st_mtime_ns
     store.update(path, lambda listing: invite(listing, "tablet")[0])
@@ -57,6 +58,7 @@ def test_the_secrets_file_has_no_key_and_changes_only_with_the_secret(path, remo
     assert outcome.listing.roster.stored == (outcome.listing.id,)
 
 
+@pytest.mark.promise("durable")
 @pytest.mark.parametrize("restored", [["secret"], ["member"], ["secret", "member"]])
 @pytest.mark.parametrize("witness", ["state folder", "running node"])
 def test_restored_files_undo_no_removal(path, remove_laptop, tmp_path, restored, witness):
@@ -93,6 +95,7 @@ def test_rotations_keep_the_list_and_retire_the_former_secret(path):
     assert len(store.update(path).listing.roster.members) == 3
 
 
+@pytest.mark.promise("durable")
 @pytest.mark.parametrize("has_state_folder", [True, False])
 def test_a_removal_is_confirmed_only_once_the_own_file_has_it(
     path, remove_laptop, tmp_path, monkeypatch, has_state_folder

@@ -57,6 +57,7 @@ def test_documents_round_trip(data: bytes, decode: Callable[[bytes], object]) ->
         assert document.encode() == data  # type: ignore[attr-defined]
 
 
+@pytest.mark.promise("documents")
 @pytest.mark.parametrize(("data", "decode"), DOCUMENTS)
 def test_no_bit_of_a_document_can_be_changed(data: bytes, decode: Callable[[bytes], object]) -> None:
     for at in range(len(data)):

@@ -47,6 +47,7 @@ def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:
         issuer.issue(replace(certificate_for(KEYS), mesh="home"))
 
 
+@pytest.mark.promise("key-files")
 @not_on_windows("Windows has no permission bits")
 def test_its_secret_is_readable_only_by_the_owner(tmp_path: Path) -> None:
     issuer = create_authority(tmp_path)
@@ -117,6 +118,7 @@ def test_remaining_members_get_a_new_secret_with_each_list(tmp_path: Path) -> No
     assert joined.announcement_secret(newcomer) == second
 
 
+@pytest.mark.promise("documents")
 def test_another_members_key_cannot_be_certified(tmp_path: Path) -> None:
     """A request proves its signing key alone, and the newest certificate of a key counts, whoever asked for it."""
     issuer, thief = create_authority(tmp_path), Signer.of_member(keys_of(2))

@@ -45,6 +45,7 @@ def reopen(issuer: Issuer) -> Issuer:
     return Issuer.load(issuer.folder, None)
 
 
+@pytest.mark.promise("journal")
 @pytest.mark.integration
 async def test_concurrent_revocations_all_take_effect(issuer: Issuer) -> None:
     members = [keys_of(number) for number in range(1, 7)]
@@ -69,6 +70,7 @@ def _fail(*_: object, **__: object) -> None:
     raise KeyFileError("file", "no space left on device")
 
 
+@pytest.mark.promise("journal")
 @pytest.mark.integration
 @pytest.mark.parametrize("at", range(3))
 @pytest.mark.usefixtures("short_secret_chain")
@@ -105,6 +107,7 @@ def test_the_next_command_completes_a_restriction_that_was_interrupted(
     assert following.revocations().revokes_certificate(wide)
 
 
+@pytest.mark.promise("journal")
 def test_the_next_command_completes_a_revocation_that_was_interrupted(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +150,7 @@ def test_a_clock_that_was_set_back_is_reported(issuer: Issuer) -> None:
     assert "check the clock" in issuer.notices[0]
 
 
+@pytest.mark.promise("journal")
 @pytest.mark.integration
 def test_diverged_copies_are_merged(issuer: Issuer, tmp_path: Path) -> None:
     for number in (1, 2, 3):
@@ -183,6 +187,7 @@ def _swap(lines: list[bytes]) -> list[bytes]:
     return [lines[0], lines[2], lines[1], lines[3]]
 
 
+@pytest.mark.promise("journal")
 @pytest.mark.integration
 @pytest.mark.parametrize(
     "tamper",

@@ -20,6 +20,7 @@ def secret() -> EpochSecret:
     return EpochSecret(0, os.urandom(32))
 
 
+@pytest.mark.promise("announcements")
 def test_a_unicast_announcement_is_readable_only_by_its_recipient(secret: EpochSecret) -> None:
     a, b, other = Member("a", secret), Member("b", secret), Member("other", secret)
     datagram = a.announcements.seal_to(b.keys.public_bytes, b"groups and names")

@@ -34,6 +34,7 @@ def test_a_valid_certificate_admits_a_member() -> None:
     assert registry.certificate_of(KEYS.public_bytes, NOW) == certificate
 
 
+@pytest.mark.promise("members", "documents")
 def test_invalid_certificates_are_refused_with_a_reason() -> None:
     registry = new_registry()
     assert refusal(registry, b"") is Refusal.MISSING

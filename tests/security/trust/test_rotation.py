@@ -30,6 +30,7 @@ def issuer(tmp_path: Path) -> Issuer:
     return Issuer.create(tmp_path / "authority", "lab", None)
 
 
+@pytest.mark.promise("authority-key")
 def test_old_certificates_stay_valid_and_a_stolen_old_key_cannot_certify(issuer: Issuer) -> None:
     kept, revoked, late = keys_of(1), keys_of(2), keys_of(3)
     certificates = [issuer.certify(certificate_for(keys)) for keys in (kept, revoked)]
@@ -140,6 +141,7 @@ def stolen(issuer: Issuer, tmp_path: Path) -> Issuer:
     return Issuer.load(tmp_path / "stolen", None)
 
 
+@pytest.mark.promise("authority-key")
 @pytest.mark.integration
 def test_merging_a_copy_ignores_what_an_old_key_signed(issuer: Issuer, stolen: Issuer) -> None:
     stolen.issue(certificate_for(keys_of(3), name="evil"))
@@ -184,6 +186,7 @@ def test_a_copy_with_a_later_key_is_reported(issuer: Issuer, stolen: Issuer) -> 
             stolen.merge(copy, NOW)
 
 
+@pytest.mark.promise("authority-key")
 @pytest.mark.integration
 def test_a_list_of_the_new_key_replaces_any_of_the_old_one(issuer: Issuer, stolen: Issuer) -> None:
     """The thief reached a member first, with a list that revokes everyone and has a large number."""

@@ -48,6 +48,7 @@ def test_outsiders_cannot_open_anything() -> None:
     assert data != member(2).seal(b"body")
 
 
+@pytest.mark.promise("cost")
 def test_forgeries_never_cost_a_signature(monkeypatch: pytest.MonkeyPatch) -> None:
     looked = []
     original = is_signed

@@ -38,6 +38,7 @@ async def announced(packets, members):
     return [packet.data for packet in found]
 
 
+@pytest.mark.promise("announcements")
 @simulated
 async def test_a_revoked_member_cannot_read_announcements(world, tmp_path):
     mesh, security, packets = Mesh(world, "link", mesh=MESH), Certificates(tmp_path), world.capture()

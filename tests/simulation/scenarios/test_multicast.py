@@ -405,6 +405,7 @@ async def test_small_messages_keep_their_order_next_to_other_topics(world):
         ]
 
 
+@pytest.mark.promise("multicast-keys")
 @simulated
 async def test_a_member_that_loses_a_permission_leaves_its_feed_at_once(world, monkeypatch):
     studio = await Studio().start(world)

@@ -48,6 +48,7 @@ async def collect(node, topic, messages):
             messages.append(message)
 
 
+@pytest.mark.promise("new-secret")
 @pytest.mark.parametrize("layout", ["link", "routed", "nat"])
 @pytest.mark.parametrize("order", [1, -1])
 @simulated

@@ -14,6 +14,7 @@ from tests.simulation.meshes import Mesh, is_syn
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
 
+@pytest.mark.promise("rotation")
 @simulated
 async def test_a_new_secret_spreads_and_takes_effect_without_exits(world, tmp_path, caplog):
     mesh, old, new = Mesh(world, "link"), bytes(32), bytes(range(32))

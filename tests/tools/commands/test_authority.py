@@ -56,6 +56,7 @@ def join_namesakes(covey: Covey) -> list[str]:
     return [join(covey, folder, "--name", "laptop").fields["fingerprint"] for folder in ("old", "new")]
 
 
+@pytest.mark.promise("restriction")
 @pytest.mark.parametrize("rotates", [False, True])
 def test_a_pending_renewal_neither_expels_a_member_nor_shields_it(
     covey: Covey, lab: Path, rotates: bool

@@ -99,6 +99,7 @@ async def test_join_names_the_machines_membership_that_it_hides(machine, tmp_pat
     assert (status, "sudo covey join CODE --replace --system" in errors) == (0, True)
 
 
+@pytest.mark.promise("invitations")
 async def test_a_wrong_code_invalidates_the_invitation(machine, tmp_path):
     inviting, (code,) = await invite(machine, "--new", "--mesh", "lab")
     number, *words = code.split("-")

@@ -230,6 +230,7 @@ def test_an_older_membership_does_not_replace_a_newer_one(covey: Covey, lab: Pat
     assert Path("m/membership").read_text() == present
 
 
+@pytest.mark.promise("documents")
 def test_a_machine_does_not_change_its_authority_by_accepting(covey: Covey, lab: Path) -> None:
     """Public keys are not secret: anyone can create an authority with the same name and certify them."""
     join(covey, "m")
@@ -284,6 +285,7 @@ def test_the_authority_rotates_its_key_without_new_memberships(covey: Covey, lab
     )
 
 
+@pytest.mark.promise("key-files")
 @not_on_windows("Windows has no permission bits")
 def test_a_membership_that_others_can_change_is_refused(covey: Covey, lab: Path) -> None:
     join(covey, "m")
@@ -291,6 +293,7 @@ def test_a_membership_that_others_can_change_is_refused(covey: Covey, lab: Path)
     assert "chmod go-w m/membership" in covey("agent", "--authority", "m", status=2).errors
 
 
+@pytest.mark.promise("documents")
 @pytest.mark.integration
 def test_a_membership_of_another_authority_is_refused(covey: Covey, lab: Path) -> None:
     join(covey, "m")
@@ -451,6 +454,7 @@ def test_a_members_secret_can_be_kept_in_the_os_key_store(
     assert len(store) == 1
 
 
+@pytest.mark.promise("passphrase")
 @pytest.mark.integration
 def test_keys_are_never_locked_silently(covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The passphrase in the environment may be meant for the authority alone."""
@@ -617,6 +621,7 @@ def test_a_certificate_is_renewed_after_a_key_rotation(covey: Covey, lab: Path) 
     assert Path("m/membership").read_text() == Path("fresh").read_text()
 
 
+@pytest.mark.promise("authority-key")
 @pytest.mark.integration
 def test_only_lists_that_a_members_authority_signed_reach_its_folder(covey: Covey, lab: Path) -> None:
     for name in ("m", "n"):
@@ -642,6 +647,7 @@ def test_only_lists_that_a_members_authority_signed_reach_its_folder(covey: Cove
     assert Authority("m").papers.revocations.revoked == frozenset()
 
 
+@pytest.mark.promise("warnings")
 def test_members_whose_certificates_expire_soon_are_flagged(
     covey: Covey, lab: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -117,6 +117,7 @@ def test_wrong_input_is_one_line(tmp_path: Path, passphrase_file: str) -> None:
         assert (done.returncode, done.stderr.count("\n"), done.stdout) == (2, 1, ""), (arguments, done.stderr)
 
 
+@pytest.mark.promise("no-leaks")
 def test_passphrases_stay_out_of_process_lists_and_environments(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     process = subprocess.Popen(

@@ -43,6 +43,7 @@ def test_a_secret_is_replaced_after_an_overlap(tmp_path: Path, capsys: pytest.Ca
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
+@pytest.mark.promise("rotation")
 def test_a_rotation_from_a_member_does_not_block_replacing_the_secret(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

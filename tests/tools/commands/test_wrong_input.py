@@ -62,6 +62,7 @@ def test_a_missing_secret_file_is_reported_with_advice(verb: tuple[str, ...], tm
     assert f"covey secret new {path}" in complaint_of(*verb, "--interface", "lo", "--secret-file", path)
 
 
+@pytest.mark.promise("key-files")
 @pytest.mark.usefixtures("loopback")
 @pytest.mark.parametrize("verb", VERBS, ids=lambda verb: verb[0])
 def test_secret_that_others_can_read_is_refused(verb: tuple[str, ...], tmp_path: Path) -> None:

@@ -84,6 +84,7 @@ def authority(folder, mesh="lab"):
     return invite._Approval(str(folder), Passphrases(), options)
 
 
+@pytest.mark.promise("invitations")
 @pytest.mark.parametrize("ending", ["close", "invalid", "other text", "silence"])
 async def test_the_owner_learns_who_has_the_secret_without_a_confirmation(pair, capsys, ending):
     async def onlooker(line):
@@ -188,6 +189,7 @@ async def test_a_certificate_for_another_mesh_is_refused(pair, tmp_path):
     assert stored_modes("lab") == ()
 
 
+@pytest.mark.promise("invitations")
 @pytest.mark.integration
 @pytest.mark.parametrize("offered", ["secret", "authority"])
 @pytest.mark.parametrize("stored", ["secret", "authority"])

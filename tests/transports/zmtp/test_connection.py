@@ -194,6 +194,7 @@ def test_traffic_directly_after_the_last_handshake_command_is_decoded() -> None:
     assert end.received == [b"a", b"b"]
 
 
+@pytest.mark.promise("stalls")
 @pytest.mark.parametrize("name", ["PLAIN", "CURVE", "NOISE"])
 def test_only_a_short_hello_is_buffered_for_an_unauthenticated_peer(name: str) -> None:
     security = NoiseServer(curve_keys()[1]) if name == "NOISE" else securities(name)[1]
@@ -203,6 +204,7 @@ def test_only_a_short_hello_is_buffered_for_an_unauthenticated_peer(name: str) -
     assert "limit of 1024" in str(server.error)
 
 
+@pytest.mark.promise("stalls")
 def test_data_after_hello_is_bounded_too() -> None:
     wire = pair("CURVE")
     wire.right.take(Greeting("CURVE").encode())

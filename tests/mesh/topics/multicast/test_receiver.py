@@ -48,6 +48,7 @@ def test_the_feed_does_not_overtake_the_connection_when_a_member_is_admitted():
     feed.finish()
 
 
+@pytest.mark.promise("forged-multicast")
 def test_replayed_datagrams_change_nothing():
     feed = Simulation().start()
     for size in (100, 3000, 100_000) * 3:
@@ -91,6 +92,7 @@ def test_the_largest_datagram_number_does_not_break_the_report():
     assert receiver.take_report().heard == 1
 
 
+@pytest.mark.promise("forged-multicast")
 @pytest.mark.parametrize("has_key", [False, True])
 def test_a_flood_of_datagrams_takes_bounded_memory(has_key):
     receiver = probed_receiver()

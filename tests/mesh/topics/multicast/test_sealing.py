@@ -25,6 +25,7 @@ def test_every_member_opens_a_record_at_its_number_only(members):
     } == {(b"content", None, None)}
 
 
+@pytest.mark.promise("publishers")
 @members
 def test_a_member_cannot_forge_a_record_with_its_keys(members):
     sealer = Sealer(os.urandom)
@@ -80,6 +81,7 @@ def test_a_dismissed_member_cannot_read_what_is_sent_afterwards():
     assert not revoked.receiver._epochs[-1].open(first, record)
 
 
+@pytest.mark.promise("multicast-keys")
 def test_a_new_member_gets_no_key_for_what_was_queued_before():
     feed = Simulation(2, window=100)
     first, second = feed.subscribers

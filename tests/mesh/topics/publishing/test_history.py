@@ -44,6 +44,7 @@ async def read(node):
     return {(message.sender.name, message.publisher.name, message.publisher.uuid) for message in found}
 
 
+@pytest.mark.promise("publishers")
 async def test_where_senders_are_proven_a_keeper_cannot_speak_as_another_member(tmp_path, loopback, forged):
     ca = CertificateAuthority(tmp_path)
     options = {"interface": loopback, "discover": "beacon"}

@@ -45,6 +45,7 @@ def test_a_signed_tombstone_is_accepted_whoever_forwards_it(trusts: list[Any]) -
     assert [take(keeper, entry.frame) for entry in other.entries()] == [(uuid, b"t", 5)]
 
 
+@pytest.mark.promise("publishing")
 def test_a_tombstone_that_its_node_did_not_sign_is_ignored(trusts: list[Any]) -> None:
     robot, unruly, keeper = trusts
     uuid, tombstones = robot.new_id(), TombstoneLog(keeper.new_id(), keeper)
@@ -77,6 +78,7 @@ def test_a_tombstone_names_its_node(trusts: list[Any]) -> None:
         assert tombstones.name_of(author.uuid) == "röbot"
 
 
+@pytest.mark.promise("publishing")
 def test_a_tombstone_needs_the_permission_to_publish(tmp_path: Path) -> None:
     ca, refusals = CertificateAuthority(tmp_path), []
     robot = AuthorityTrust(ca.member("robot", Permissions(Patterns(("x",)))), "lab")

@@ -340,6 +340,7 @@ async def test_a_peer_whose_clock_is_impossible_is_refused(
             await reader.wait_complete(another)
 
 
+@pytest.mark.promise("floods")
 async def test_the_state_of_departed_peers_is_bounded(
     reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
