@@ -6,6 +6,14 @@
     the sender      sending and follow_ups; transfer, with source, finder, roster, scheduler, wave and bandwidth
     a receiver      inbox and download for the network; store, listing, changes, staging, journal, update
                     and state for the disk
+
+Terms:
+
+- *inbox*: the folder into which a machine receives.
+- *manifest, block*: the list of a transfer's entries with their hashes; up to 1 MiB of a file.
+- *wave*: the blocks that the sender publishes by multicast.
+- *job*: an order to one machine to fetch some blocks from one source.
+- *update, journal*: the renames that bring staged changes into a folder; the stored list of those steps.
 """
 
 # ruff: noqa: I001 - one import per module, not per name

@@ -2,6 +2,28 @@
 
 `Socket` delegates most of the work to its `Endpoints` and `Connections`. Pipes call the socket itself (`PipeHost`), so
 that a message reaches the socket type directly; the socket passes the state of their links on to `Connections`.
+
+A socket type inherits from `Socket`, usually through a base class for sending (`sending.py`) or receiving
+(`receiving.py`). It overrides what `SocketType` declares: its name on the wire, and hooks such as `pipe_opened` and
+`pipe_received`. Each of these modules of `messaging/` imports only those below it:
+
+- `socket.py`: `Socket`: the public calls; it has one `Endpoints` and one `Connections`.
+- `endpoints.py`: finds the transport for an endpoint, and holds the listeners.
+- `named_peers.py`: keeps a connection to each socket that is bound to a `mesh://` name.
+- `named_paths.py`: replaces those connections after a move, and skips the peers that the node has found dead.
+- `connections.py`: holds the pipes from the first attempt to connect until they are closed, and keeps their statistics.
+- `socket_type.py`: the options and hooks, which is all that the four above know of their socket.
+- `pipe.py`: the two queues of one peer.
+- `batching.py`: flushes the pipes in the event loop's next iteration, or at once after a pause.
+
+Messages bypass `Endpoints` and `Connections`, because a pipe calls its socket directly:
+
+::
+
+    connect      Socket.connect → Endpoints.connect → Connections.dial → the transport's dialer → a link
+    a new peer   link → Pipe.link_ready → Socket.pipe_ready → Connections.ready → the type's pipe_opened
+    send         the type's send → Pipe.write → link
+    receive      link → Pipe.link_messages → the type's pipe_received → the pipe's inbox → recv
 """
 
 from __future__ import annotations

@@ -25,4 +25,21 @@ message.
 | `budget.py` | the rates that decide when those exceptions apply |
 | `frames.py` | what both ends send |
 | `reader.py` | what one subscription has received from one publisher |
+
+Terms:
+
+- *batch, row*: consecutive messages of a publisher, encoded once for all subscriptions; one of them, or a forget
+  notice.
+- *cursor*: the publisher's queue of the batches that one subscription lacks.
+- *recent batches, floor*: the newest batches of a log, from which new cursors are filled; the position after which they
+  are complete.
+- *loose batch*: one that a full cursor may drop.
+- *compact, summary*: to replace batches of a cursor by their numbers and the rows that must survive; the result.
+- *final numbers*: the summaries with which a closing publisher accounts for what it could not send.
+- *evict*: to remove a topic from a full log, so that its numbers start again. No value is lost.
+- *viewer, consumer*: a cursor with `latest` or `max_age`; a plain cursor of the same connection that wants the same
+  messages.
+- *outlet, carrier*: what takes a cursor's batches; the connection or feed that transports them.
+- *multiplexer*: the usual outlet, which shares one connection among its cursors.
+- *poll, window*: a publisher's request for an acknowledgement; its limit for the bytes that are not acknowledged yet.
 """

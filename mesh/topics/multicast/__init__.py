@@ -18,4 +18,14 @@ promises, and has the constants of the rules.
 | `network.py` | interfaces and sockets |
 
 The two ends and `sealing.py` do no I/O. `subscribing/feed.py` drives a receiver's end.
+
+Terms:
+
+- *offer, admit*: to ask a subscriber to listen to a feed; to start sending it batches there.
+- *tick*: the unit of a feed's timeouts, which stands still while the publisher's event loop does.
+- *audience*: the cursors of a topic.
+- *receiver, seat*: a subscription in a feed; what ties it to its cursor and its connection.
+- *record, epoch*: as in DTLS, what is encrypted together, here up to 44 datagrams; the lifetime of a key.
+- *receiver report*: as in RTCP, what a receiver has got and lost.
+- *stripe*: the datagrams of a feed that one of several receiving sockets accepts.
 """
