@@ -58,7 +58,7 @@ def delete_secret(name: str) -> None:
 
 def _keyring() -> Any:
     if not is_available():
-        raise OptionError("keyring", "needs the keyring package: pip install 'covey[keyring]'")
+        raise OptionError("keyring", "needs the keyring package: pip install keyring")
     import keyring
 
     return keyring

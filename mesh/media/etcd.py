@@ -31,10 +31,10 @@ def etcd(
         replayed: called with the etcd endpoint when an old record replaced a newer one there.
 
     Raises:
-        OptionError: the HTTP client of the extra `covey[etcd]` is not installed.
+        OptionError: aiohttp is not installed.
     """
     if find_spec("aiohttp") is None:
-        raise OptionError("etcd", "needs an HTTP client: pip install 'covey[etcd]'")
+        raise OptionError("etcd", "needs an HTTP client: pip install aiohttp")
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
         codec = OpenRecords(mesh) if sealing is None else sealing.records()

@@ -111,7 +111,7 @@ def command(
     try:
         from covey.recording.writer import RecordingWriter
     except ModuleNotFoundError as error:
-        raise click.UsageError(f"recordings need {error.name}: pip install 'covey[record]'") from None
+        raise click.UsageError(f"recordings need {error.name}: pip install mcap") from None
     from covey.mesh.topics.pattern import TopicPattern
 
     for text in topic if trigger is None else (*topic, trigger):

@@ -360,7 +360,7 @@ def run_multicast(
     if not pythons:
         raise click.UsageError("nothing to measure")
     if "covey" in pythons and find_spec("numpy") is None:
-        write_notice("multicast is slower without numpy (`pip install 'covey[fast-multicast]'`)")
+        write_notice("multicast is slower without numpy (`pip install numpy`)")
 
     async def measure(segment: Segment, scenarios: Iterable[Scenario]) -> int:
         status = 0
