@@ -20,7 +20,7 @@ from covey.mesh.values.arrays import is_ndarray
 from covey.mesh.values.codec import check_type, encode_early
 from covey.mesh.values.deferred import DeferredType, Encoded, Unconverted
 from covey.mesh.values.models import COLLECTIONS, PLAIN_TYPES
-from covey.system.threads import ThreadedIterator, run_in_thread
+from covey.system.threads import ThreadedIterator, in_thread
 
 from .program import Program, program
 
@@ -79,7 +79,7 @@ class _EncodedJobs:
 
     async def __anext__(self) -> object:
         if not self._ready and length_hint(self._jobs):
-            await run_in_thread(self._encode_some, "covey jobs")
+            await in_thread(self._encode_some, "covey jobs", is_application=True)
         if not self._ready:
             raise StopAsyncIteration
         return self._ready.popleft()

@@ -12,7 +12,7 @@ from uuid import UUID
 
 from covey.errors import ResourceError, ServiceError, TransferError
 from covey.system.interface_lookup import interface_addresses, is_wireless
-from covey.system.threads import run_in_thread
+from covey.system.threads import in_thread
 from covey.util.marks import asynchronous, built_in
 from covey.util.sizes import size_text
 from covey.util.unexpected import stop_task
@@ -181,7 +181,7 @@ class FileInbox:
     async def _receive(self, call: Call) -> AsyncIterator[bytes]:
         """Run a transfer, and yield its reports until it fails or the sender ends the call."""
         offer = request_of(call, Offer)
-        hello = await run_in_thread(self._hello, "covey worker")
+        hello = await in_thread(self._hello)
         download = Download(self._node, call.peer, self._inbox, self._folder, offer, hello)
         key = call.peer.uuid, offer.transfer
         self._downloads[key] = download

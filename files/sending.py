@@ -16,7 +16,7 @@ from covey.errors import OptionError, ResourceError, TransferError
 from covey.mesh.internal import check_may_call
 from covey.mesh.peer import Liveness
 from covey.mesh.services.tags import checked_tags
-from covey.system.threads import run_in_thread
+from covey.system.threads import in_thread
 from covey.util.durations import check_duration
 from covey.util.logs import get_logger
 from covey.util.marks import asynchronous
@@ -155,7 +155,7 @@ class Sending:
     async def run(self, on_result: Callable[[SendResult], None]) -> list[SendResult]:
         """Send, pass each result on as it comes, and return them all."""
         check_may_call(self._node, self._finder.service)
-        name = await run_in_thread(self._stored_name, "covey worker")
+        name = await in_thread(self._stored_name)
         self._offer = replace(self._offer, name=name)
         check_name(name)
         await self._send(on_result)

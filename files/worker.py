@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from functools import partial
 
-from covey.util.native import fulfil, native, start_thread
+from covey.system.threads import SerialThread
 
 Tick = Callable[[], None]
 """Long operations call this after each step. It raises `Stopped` if nobody wants their result any more."""
@@ -21,10 +20,9 @@ class Worker:
     """A daemon thread, so that a disk that hangs delays neither the event loop nor the end of the process."""
 
     def __init__(self, name: str) -> None:
-        self._queue = native("queue", "SimpleQueue")()
         self._active_at: float | None = None
         self._is_closed = False
-        start_thread(self._work, name)
+        self._thread = SerialThread(name)
 
     @property
     def stalled(self) -> float:
@@ -36,17 +34,16 @@ class Worker:
         self, function: Callable[P, T], *arguments: P.args, **options: P.kwargs
     ) -> asyncio.Future[T]:
         """Call a function after all earlier ones. Cancelling the future does not stop it, but `close` does."""
-        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         def call() -> T:
             self.tick()
             return function(*arguments, **options)
 
-        if self._is_closed:
-            future.set_exception(Stopped())
-            future.exception()  # It is no error to ignore this one.
-        else:
-            self._queue.put(partial(fulfil, future, call))
+        if not self._is_closed:
+            return self._submit(call)
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        future.set_exception(Stopped())
+        future.exception()  # It is no error to ignore this one.
         return future
 
     def note_progress(self) -> None:
@@ -61,14 +58,16 @@ class Worker:
 
     def close(self, cleanup: Callable[[], None] = lambda: None) -> asyncio.Future[None]:
         """Stop the running operation at its next tick, then call `cleanup` in the thread, and end it."""
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._is_closed = True
-        self._queue.put(partial(fulfil, future, cleanup))
-        self._queue.put(None)
-        return future
+        closing = self._submit(cleanup)
+        self._thread.close()
+        return closing
 
-    def _work(self) -> None:
-        while (operation := self._queue.get()) is not None:
-            operation()
-            del operation  # An idle thread must not keep a block alive.
-            self._active_at = None
+    def _submit[T](self, operation: Callable[[], T]) -> asyncio.Future[T]:
+        def call() -> T:
+            try:
+                return operation()
+            finally:
+                self._active_at = None
+
+        return self._thread.run(call)

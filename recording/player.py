@@ -11,10 +11,10 @@ from covey.errors import InvalidValue, MessageTooLarge
 from covey.mesh.topics.message import visible_attributes
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import Encoding, EncodingName
+from covey.system.threads import to_thread
 from covey.util import timers
 from covey.util.escaping import printable
 from covey.util.logs import get_logger
-from covey.util.native import to_thread
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node

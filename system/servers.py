@@ -10,12 +10,13 @@ from contextlib import ExitStack
 from typing import Any, Final
 
 from covey.util.forked import close_in_children
-from covey.util.native import native, to_thread
+from covey.util.native import native
 from covey.util.unexpected import note
 
 from .acceptor import Acceptor
 from .descriptors import closing_on_error
 from .sockets import bind_listener, open_socket
+from .threads import to_thread
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 StreamHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None] | None]

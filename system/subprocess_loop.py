@@ -8,8 +8,9 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any
 
-from covey.util.native import in_thread
 from covey.util.shielding import shielded
+
+from .threads import in_thread
 
 
 async def with_subprocesses[T](work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -40,7 +41,7 @@ async def _in_new_loop[T](
         with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(work_until_cancelled())
 
-    running: asyncio.Future[T] = in_thread(asyncio.get_running_loop(), run)
+    running: asyncio.Future[T] = in_thread(run)
     try:
         return await shielded(running)
     except asyncio.CancelledError:

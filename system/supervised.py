@@ -11,9 +11,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from covey.util.native import to_thread
-
 from .processes import kill, kill_group, running, start_detached
+from .threads import to_thread
 
 _POLL_INTERVAL = 0.1
 _ORPHAN_TIMEOUT = 90

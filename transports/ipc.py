@@ -16,6 +16,7 @@ from collections.abc import Callable
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, ResourceError
 from covey.system.descriptors import closing_on_error
+from covey.system.threads import to_thread
 from covey.system.unix_sockets import (
     DETECTS_BUSY_LISTENERS,
     HAS_ABSTRACT_NAMES,
@@ -25,7 +26,6 @@ from covey.system.unix_sockets import (
     peer_process,
 )
 from covey.util import timers
-from covey.util.native import to_thread
 
 from .adoption import adopt
 from .transport import ListeningSocket, StreamOptions

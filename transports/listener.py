@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable
 
 from covey.system.acceptor import Acceptor
-from covey.util.native import to_thread
+from covey.system.threads import to_thread
 
 from .transport import ListeningSocket
 

@@ -24,11 +24,11 @@ from covey.errors import (
     ResourceError,
 )
 from covey.system.sockets import keep_alive
+from covey.system.threads import to_thread
 from covey.system.tls import verifying_context
 from covey.transports.lookup import lookup, zoned_host
 from covey.util import timeouts, timers
 from covey.util.durations import check_duration
-from covey.util.native import to_thread
 from covey.util.values import Value
 
 from .wire import AUTHENTICATE, DEFAULT_TTL, MAX_RESPONSE_SIZE, decode_object

@@ -18,11 +18,10 @@ from covey.system.interface_lookup import list_interfaces
 from covey.system.interface_record import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.loops import check_loop_to_close, running_loop
-from covey.system.threads import run_with_subprocess
+from covey.system.threads import run_with_subprocess, to_thread
 from covey.util.forked import import_between_forks
 from covey.util.logs import get_logger
 from covey.util.marks import asynchronous
-from covey.util.native import to_thread
 from covey.util.shielding import shielded
 from covey.util.unexpected import contained, stop_task
 

@@ -17,7 +17,7 @@ from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.system.interface_record import Flag
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.ip_state import forwards_packets
-from covey.util.native import to_thread
+from covey.system.threads import to_thread
 from covey.util.timers import wait_event
 from covey.util.unexpected import contained, keep_running
 from covey.util.values import Value

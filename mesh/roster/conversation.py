@@ -13,7 +13,7 @@ from covey.security.member_record import MemberRecord
 from covey.security.roster.channel import MAX_HANDSHAKE_SIZE, MAX_SEALED_SIZE, Channel
 from covey.security.roster.core import Entry, Listing, Roster, encode
 from covey.security.roster.store import Change, listing_in
-from covey.util.native import to_thread
+from covey.system.threads import to_thread
 
 if TYPE_CHECKING:
     from .host import Keeper

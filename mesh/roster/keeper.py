@@ -23,8 +23,8 @@ from uuid import UUID
 from covey.errors import CoveyError, ProtocolError
 from covey.security.member_record import NOTICE_MAGIC, MemberRecord
 from covey.security.secret import Secret
+from covey.system.threads import to_thread
 from covey.util.logs import get_logger
-from covey.util.native import to_thread
 from covey.util.timers import EarliestTimer
 
 from ..events import Entered, Exited, Whisper

@@ -18,10 +18,10 @@ from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from covey.system.descriptors import closing_on_error
+from covey.system.threads import to_thread
 from covey.system.tls import verifying_context
 from covey.util import timers
 from covey.util.logs import get_logger
-from covey.util.native import to_thread
 from covey.util.shielding import shielded
 
 from ..protocol.filters import contains_wildcard

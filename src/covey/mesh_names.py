@@ -21,7 +21,7 @@ from covey.mesh.environment import current_test_network
 from covey.mesh.internal import event_loop_of
 from covey.mesh.node import Node
 from covey.mesh.sockets import SocketNames, run_in
-from covey.util.native import to_thread
+from covey.system.threads import to_thread
 from covey.util.shielding import shielded
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ BORROWING = re.compile(r"asyncio\.to_thread\(\w|\.run_in_executor\(None|(loop|\(
 def test_only_commands_use_the_executor():
     library = {name: path for name, path in modules().items() if not name.startswith("covey.tools")}
     borrowers = [name for name, path in library.items() if BORROWING.search(path.read_text("utf-8"))]
-    assert borrowers == [], "use covey.util.native.to_thread"
+    assert borrowers == [], "use covey.system.threads.to_thread"
 
 
 LATE_THREAD = """

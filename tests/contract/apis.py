@@ -8,7 +8,7 @@ import inspect
 import covey
 import covey.blocking
 from covey.blocking.api import Blocking
-from covey.system.threads import run_in_thread
+from covey.system.threads import in_thread
 
 TIMEOUT = 60
 
@@ -37,7 +37,7 @@ class Threads:
 
     @staticmethod
     def spawn(coroutine):
-        return run_in_thread(lambda: asyncio.run(coroutine), "a thread of the test")
+        return in_thread(lambda: asyncio.run(coroutine), "a thread of the test", is_application=True)
 
     @staticmethod
     async def next(items, timeout):

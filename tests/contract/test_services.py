@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import pytest
 
 import covey
-from covey.system.threads import run_in_thread
+from covey.system.threads import in_thread
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -206,7 +206,7 @@ async def test_a_worker_that_blocks_its_node_keeps_its_job(mesh, caplog):
         async with covey.Node("worker", **mesh.options()) as worker, worker.serve("compute", compute):
             await until(is_over.is_set)
 
-    working = run_in_thread(lambda: asyncio.run(work()), "worker")
+    working = in_thread(lambda: asyncio.run(work()), "worker", is_application=True)
     try:
         reading = mesh.api.spawn(results(boss.map("compute", ["frame"], retry=True)))
         await until(
@@ -237,7 +237,7 @@ async def test_the_timeout_ends_a_job_whose_async_handler_blocks_its_node(mesh):
         async with covey.Node("worker", **mesh.options()) as worker, worker.serve("compute", compute):
             await until(is_over.is_set)
 
-    working = run_in_thread(lambda: asyncio.run(work()), "worker")
+    working = in_thread(lambda: asyncio.run(work()), "worker", is_application=True)
     try:
         result = await mesh.api.next(boss.map("compute", ["frame"], retry=True, timeout=0.05), 60)
         assert isinstance(result.error, covey.CallTimeout)

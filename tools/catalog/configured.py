@@ -18,8 +18,8 @@ from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.services.server import Call, Serving
 from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
 from covey.system.file_watch import FileWatch
+from covey.system.threads import to_thread
 from covey.util.logs import get_logger
-from covey.util.native import to_thread
 from covey.util.unexpected import keep_running, stop_task
 
 from .config_file import MAX_FILE_SIZE, AgentConfig, ServiceSettings, check_inboxes, parse_config

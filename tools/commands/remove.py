@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Iterable
 from functools import partial
@@ -12,6 +11,7 @@ import click
 from covey.mesh.roster.host import short
 from covey.security.roster.core import Entry
 from covey.system.terminal import restored_terminal
+from covey.system.threads import in_thread
 from covey.tools.options import (
     MeshCommand,
     MeshOptions,
@@ -35,7 +35,6 @@ from covey.tools.roster.survey import (
     take_survey,
 )
 from covey.tools.signals import run_interruptible
-from covey.util.native import in_thread
 
 
 @click.command(cls=MeshCommand, short_help="Remove a paired machine from its mesh.")
@@ -106,7 +105,7 @@ async def _confirm(question: str) -> None:
     """Raise Abort unless the user agrees. The node keeps running meanwhile."""
     # A prompt cannot be cancelled, so it needs a thread that does not delay the program's exit.
     with restored_terminal():
-        await in_thread(asyncio.get_running_loop(), partial(click.confirm, question, abort=True, err=True))
+        await in_thread(partial(click.confirm, question, abort=True, err=True))
 
 
 def _report(

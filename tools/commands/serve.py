@@ -20,7 +20,7 @@ from covey.mesh.services.server import Call, Handler
 from covey.mesh.values.json_values import exact_payload, to_payload
 from covey.system.processes import kill_group, read_output, release_pipes, start_detached
 from covey.system.terminal import unbuffered
-from covey.system.threads import run_in_thread
+from covey.system.threads import in_thread
 from covey.tools import nodes
 from covey.tools.advice import count_text, printable
 from covey.tools.calls import drain_option
@@ -205,7 +205,7 @@ async def _output_of(program: tuple[str, ...], call: Call, *, newline: bool) -> 
     try:
         reader, writer = os.pipe()
         try:
-            copying = run_in_thread(lambda: _copy_stderr(reader, errors), "standard error of a program")
+            copying = in_thread(lambda: _copy_stderr(reader, errors), "standard error of a program")
             process = await _start(program, call, writer)
         finally:
             os.close(writer)

@@ -16,8 +16,8 @@ from covey.system.entries import make_folders
 from covey.system.file_names import file_name
 from covey.system.file_watch import FileWatch
 from covey.system.own_folders import STATE_VARIABLE, state_path
+from covey.system.threads import to_thread
 from covey.util.logs import get_logger
-from covey.util.native import to_thread
 
 _log = get_logger(__name__)
 _POLL_INTERVAL = 1.0

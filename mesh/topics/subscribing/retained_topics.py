@@ -20,8 +20,9 @@ from covey.security.key_file import write_key_file
 from covey.system.files import BINARY, create_if_missing, entry_for_writing
 from covey.system.own_folders import state_path
 from covey.system.suspend_clock import boot_time
+from covey.system.threads import to_thread
 from covey.util.bounded import BoundedTable
-from covey.util.native import native, start_thread, to_thread
+from covey.util.native import native, start_thread
 
 KEEPER: Final = "keeper"
 """The holder of a value that was written with `Node.retain`."""

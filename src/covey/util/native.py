@@ -5,13 +5,9 @@ gevent's versions let other greenlets run while one waits. An event loop that se
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
-from contextvars import copy_context
-from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
@@ -54,37 +50,3 @@ def start_thread(target: Callable[[], object], name: str, *, daemon: bool = True
         native("_thread", "start_new_thread")(target, ())
     else:
         threading.Thread(target=target, name=name, daemon=daemon).start()
-
-
-async def to_thread[**P, T](function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
-    """Like `asyncio.to_thread`, but in a thread of its own. A program's exit waits for that thread.
-
-    The loop's executor belongs to the program. Its queue may be minutes long, and it accepts no work once the main
-    thread has returned.
-    """
-    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-    work = partial(copy_context().run, fulfil, future, partial(function, *arguments, **options))
-    try:
-        start_thread(work, "covey worker", daemon=False)
-    except RuntimeError:  # Python starts no thread in an exit hook, where nodes still save their files.
-        work()
-    return await future
-
-
-def in_thread(
-    loop: asyncio.AbstractEventLoop, function: Callable[..., Any], *arguments: Any
-) -> asyncio.Future[Any]:
-    """Call a function in a daemon thread, and return a future for its result."""
-    future = loop.create_future()
-    start_thread(partial(fulfil, future, partial(function, *arguments)), "covey worker")
-    return future
-
-
-def fulfil[T](future: asyncio.Future[T], function: Callable[[], T]) -> None:
-    """Call a function, and pass its outcome to a future. Any thread may call this."""
-    try:
-        resolve = partial(future.set_result, function())
-    except BaseException as error:
-        resolve = partial(future.set_exception, error)
-    with suppress(RuntimeError):  # The loop may have closed in the meantime.
-        future.get_loop().call_soon_threadsafe(lambda: future.cancelled() or resolve())

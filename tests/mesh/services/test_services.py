@@ -284,7 +284,7 @@ async def test_a_call_that_gets_no_thread_is_refused(enter: Factory, monkeypatch
 
     async with b.serve("echo", generate if yields else echo, thread=True):
         await a.wait_for_service("echo", timeout=60)
-        monkeypatch.setattr("covey.system.threads._start", refuse)
+        monkeypatch.setattr("covey.system.threads.start_worker", refuse)
         with pytest.raises(CallRefused, match="thread"):
             await anext(a.stream("echo"))
     assert "no more threads" in caplog.text

@@ -12,6 +12,7 @@ import pytest
 
 import covey
 from covey.security.trust.authority import Authority
+from covey.system.threads import in_thread
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import World
 from tests.simulation.world.loop import PROCESS
@@ -75,8 +76,7 @@ def play(key, seed=0, *, shows_log=False):
         for variable in ("HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME"):
             patch.setenv(variable, folder)
         patch.setattr("covey.discovery.mdns.MdnsSource", partial(MdnsModel, []))
-        patch.setattr("covey.files.worker.native", lambda *_: _ThreadForEachOperation)
-        patch.setattr("covey.files.worker.start_thread", lambda *_: None)
+        patch.setattr("covey.files.worker.SerialThread", lambda _name: _ThreadForEachOperation())
         patch.setattr("covey.files.worker.Worker.stalled", 0.0)
         log = logging.getLogger("covey")
         level = log.level
@@ -92,11 +92,13 @@ def play(key, seed=0, *, shows_log=False):
 
 
 class _ThreadForEachOperation:
-    """Replaces the queue of a transfer's disk operations, because a simulated thread cannot wait in one."""
+    """Replaces the thread for a transfer's disk operations, because a simulated thread cannot wait in a queue."""
 
-    def put(self, operation):
-        if operation is not None:
-            asyncio.get_running_loop().start_thread(operation)
+    def run(self, operation):
+        return in_thread(operation)
+
+    def close(self):
+        pass
 
 
 class Cell(logging.Handler):
