@@ -74,6 +74,12 @@ _CANCELLED_LINGER = 1000  # maximum linger after a cancellation, in milliseconds
 class Socket(SocketType):
     """Base class of all socket types. Use sockets in `async with`, or call `await close()`.
 
+    `inproc://` connects only the sockets of one event loop; use `ipc://` between loops. A forked child inherits no
+    sockets. Sockets work on uvloop too, and another thread can use one through `asyncio.run_coroutine_threadsafe`.
+
+    A server without an authenticator consults the ZAP handler at `inproc://zeromq.zap.01`. Both ends log a refusal, at
+    most once a minute for each address and reason.
+
     Args:
         security: `CurveServer(...)`, `CurveClient(...)`, ...; None for NULL, which is unencrypted.
         node: the `covey.Node` whose mesh resolves `mesh://` endpoints; None for the mesh configured in the environment.

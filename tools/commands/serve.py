@@ -77,7 +77,7 @@ def command(
     COMMAND gets the request on standard input: bytes and text unchanged, and numbers, lists and dicts as JSON. Its
     output is the answer, without the final newline. An exit status other than 0 fails the call: it becomes the error's
     code, and the caller gets the last 4 KiB of standard error. If the caller stops waiting, COMMAND is killed along
-    with the processes that it started. Once it has exited, they keep running.
+    with the processes that it started. Once it has exited, they keep running; redirect their output.
 
     The variables COVEY_CALLER and COVEY_CALLER_UUID identify the caller; a node can choose its name freely.
     COVEY_PROPERTIES has the properties of the call as a JSON object.
