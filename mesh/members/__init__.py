@@ -2,8 +2,8 @@
 
 | module | serves |
 | --- | --- |
-| `interface.py` | services, the catalog, trust and `Node` |
-| `topic_host.py` | topics, which define their own view of the node, so that they can be tested without one |
+| `interface.py` | `Members`, for topics, services, the catalog, trust and `Node` |
+| `for_topics.py` | the methods of `Members` that only topics need |
 | `shutdown.py` | a leaving node, which waits for both peers and topics |
 | `reach.py` | the same, until the members that its messages are meant for have connected |
 | `last_look.py` | the same, if it has published and met no other machine |

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from covey.util.logs import get_logger
 
-from ..host import TopicHost
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
 from ..publishing.xpub import Multicast
 from . import tuning
+
+if TYPE_CHECKING:
+    from ...members.interface import Members
 
 _log = get_logger("covey.mesh.topics.multicast")
 
@@ -16,7 +20,7 @@ _log = get_logger("covey.mesh.topics.multicast")
 class Threshold:
     """Decides when a publisher begins to watch for busy topics."""
 
-    def __init__(self, host: TopicHost) -> None:
+    def __init__(self, host: Members) -> None:
         self._host = host
         self._has_explained = False
 

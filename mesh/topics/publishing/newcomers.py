@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from covey.messaging.waiting import Pending
@@ -12,8 +12,10 @@ from covey.util import timeouts
 from covey.util.logs import get_logger
 from covey.util.patience import Patience
 
-from ..host import TopicHost
 from .xpub import PublisherSocket
+
+if TYPE_CHECKING:
+    from ...members.interface import Members
 
 _log = get_logger(__name__)
 
@@ -27,7 +29,7 @@ slow in a large mesh. A wait begins at half of `Recent.max_size`, so one further
 class Newcomers:
     """Makes a publisher wait before the recent batches release `wait=True` messages that a newcomer may want."""
 
-    def __init__(self, socket: PublisherSocket, host: TopicHost) -> None:
+    def __init__(self, socket: PublisherSocket, host: Members) -> None:
         self._socket = socket
         self._host = host
         self._recipients = socket.recipients

@@ -23,7 +23,6 @@ from covey.errors import OptionError, ProtocolError
 from covey.util.bounded import MAX_NODES, BoundedTable, NodeTable
 from covey.util.values import Value
 
-from ..host import TopicHost
 from ..interest import Interest, InterestAnswer, RetryTimers, Use, digest_of
 from ..pattern import PatternIndex, TopicPattern
 from .batching import CountedTopic
@@ -33,6 +32,8 @@ from .session import Session
 
 if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
+
+    from ...members.interface import Members
 
 _FIRST_RETRY = 0.1
 """Seconds until a solicitation is first repeated. It is a datagram, and messages wait until it has arrived."""
@@ -74,7 +75,7 @@ class Prospects:
         self,
         content: Content,
         recipients: Recipients,
-        host: TopicHost,
+        host: Members,
         *,
         session_of: Callable[[UUID], Session],
         release: Callable[[Session], None],

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from operator import attrgetter
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.messaging.pipe import Pipe
 from covey.messaging.waiting import Pending
 
-from ..host import TopicHost
 from ..log.batch import ENCODING
 from ..log.cursor import Cursor
 from ..log.log import Log
@@ -17,6 +17,9 @@ from .batching import CountedTopic
 from .recipient import Recipient
 from .session import Session
 from .summaries import NewestKept, Receivers
+
+if TYPE_CHECKING:
+    from ...members.interface import Members
 
 _owner_of = attrgetter("owner")
 
@@ -37,7 +40,7 @@ class Recipients:
         waiting: the nodes whose patterns are known to match nothing here.
     """
 
-    def __init__(self, log: Log[CountedTopic], host: TopicHost) -> None:
+    def __init__(self, log: Log[CountedTopic], host: Members) -> None:
         self.subscribers: dict[Pipe, Recipient] = {}
         self.sessions: dict[UUID, Session] = {}
         self.waiting: Collection[UUID] = ()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 from contextlib import suppress
+from typing import TYPE_CHECKING
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -12,12 +13,14 @@ from covey.system.sockets import COUNTS_UNACKNOWLEDGED
 from covey.util import timeouts, timers
 from covey.util.logs import get_logger
 
-from ..host import TopicHost
 from ..log.multiplexer import Multiplexer
 from .progress import has_unsent, is_direct
 from .recipients import recipients_of
 from .session import Session
 from .xpub import PublisherSocket
+
+if TYPE_CHECKING:
+    from ...members.interface import Members
 
 _log = get_logger(__name__)
 
@@ -31,7 +34,7 @@ node may not know its subscribers yet, whereas an older one would wait whenever 
 class WillConfirmation:
     """Waits a limited time for each subscriber. After a timeout, that subscriber is skipped until it recovers."""
 
-    def __init__(self, socket: PublisherSocket, host: TopicHost) -> None:
+    def __init__(self, socket: PublisherSocket, host: Members) -> None:
         self._socket = socket
         self._recipients = socket.recipients
         self._host = host
@@ -113,7 +116,7 @@ class WillConfirmation:
                 async with timers.timeout(_NEIGHBOURS_TIMEOUT - age):
                     await self._host.wait_for_discovery()
         if age < _ARRIVALS_PERIOD:
-            await self._host.wait_for_arrivals()
+            await self._host.wait_for_announced()
 
     def _connecting(self, name: str) -> set[UUID]:
         """Return the reachable peers without a connection that have a cursor for a topic, or unknown patterns."""

@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from covey.errors import ProtocolError, ResourceError
 from covey.messaging.pipe import Pipe
@@ -15,12 +16,14 @@ from covey.transports.multicast.stripes import StripedReceiver
 from covey.transports.stream import StreamLink
 from covey.util.logs import get_logger
 
-from ..host import TopicHost
 from ..log.frames import Data, Join, Key, Leave, Poll, Repair, Status, encode
 from ..log.reader import read_reply
 from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import DATAGRAM, MAX_WINDOW
+
+if TYPE_CHECKING:
+    from ...members.interface import Members
 
 _log = get_logger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
@@ -54,7 +57,7 @@ class FeedListener:
     def __init__(
         self,
         pipe: Pipe,
-        host: TopicHost,
+        host: Members,
         deliver: Callable[[list[tuple[Data, bytes]]], None],
         is_blocked: Callable[[], bool],
     ) -> None:

@@ -2,19 +2,64 @@
 
 from __future__ import annotations
 
+import inspect
 from uuid import uuid4
 
-from covey.mesh.topics.host import AccessPolicy, TopicHost
+from covey.mesh.members.interface import Members
+from covey.mesh.peer import Peer
+from covey.mesh.topics.host import AccessPolicy, NodeCounters
 from covey.mesh.topics.publishing.publication import Publication
 from covey.mesh.topics.state.tombstones import TombstoneLog
 from covey.mesh.topics.subscribing.manager import SubscriptionManager
 
+_EMPTY = {"bool": False, "int": 0, "float": 0.0, "str": ""} | dict.fromkeys(
+    ("Collection", "Iterable", "list", "tuple"), ()
+)
 
-class _Host(TopicHost):
+
+class NoMembers:
+    """Replaces `Members` for a node outside any mesh. A method that is not defined here returns an empty result."""
+
+    multicast = False
+    is_protected = False
+
+    def __init__(self):
+        self.uuid = uuid4()
+
+    def __getattr__(self, name):
+        method = getattr(Members, name)
+        kind = method.__annotations__["return"].partition("[")[0]
+        result = None if kind.endswith("None") else _EMPTY[kind]
+
+        async def wait(*_, **__):
+            return result
+
+        return wait if inspect.iscoroutinefunction(method) else lambda *_, **__: result
+
+    def as_peer(self):
+        return Peer(self.uuid, "", "")
+
+    def may_hold(self, _uuid, _pattern):
+        return True
+
+    def may_want(self, _uuid, _topic):
+        return True
+
+    def name_of(self, uuid):
+        return uuid.hex
+
+    def peer_name(self, uuid):
+        return uuid.hex()
+
+    def transport_to(self, _peer, direct):
+        return direct
+
+
+class _Host(NoMembers):
     """Takes every node for a peer, until `Publisher.lose` declares it dead."""
 
     def __init__(self):
-        super().__init__(uuid4())
+        super().__init__()
         self.dead = set()
 
     def may_subscribe(self, uuid):
@@ -30,7 +75,7 @@ class Publisher(Publication):
             host,
             AccessPolicy(),
             tombstones or TombstoneLog(),
-            host.node_counters,
+            lambda: NodeCounters("machine"),
             start_multicast=lambda *_: None,
             linger=0,
         )
@@ -75,7 +120,7 @@ class Publisher(Publication):
 
 def new_reader(tasks, **options):
     """Return a reader with an identity of its own."""
-    return SubscriptionManager(tasks, TopicHost(uuid4()), **options)
+    return SubscriptionManager(tasks, NoMembers(), **options)
 
 
 def protocol_of(reader, publisher):

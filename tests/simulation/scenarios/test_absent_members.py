@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import covey
-from covey.mesh.members.topic_host import NodeTopicHost
+from covey.mesh.members.interface import Members
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
 
@@ -40,7 +40,7 @@ async def read_anew(host, topic):
 async def test_a_lost_keeper_fails_reads_for_half_a_minute(world, tmp_path, monkeypatch, announces_holdings):
     if not announces_holdings:
         monkeypatch.setattr(
-            NodeTopicHost, "_announce_holdings", lambda host: host._connections.announce(is_silent=False)
+            Members, "_announce_holdings", lambda host: host._connections.announce(is_silent=False)
         )
     lan = world.link()
     third = await world.host("third", lan).start_node()

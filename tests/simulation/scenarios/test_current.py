@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from covey.mesh.members.topic_host import NodeTopicHost
+from covey.mesh.members.interface import Members
 from tests.simulation import simulated
 from tests.simulation.scenarios.test_state import TOPIC, House
 
@@ -120,13 +120,13 @@ async def test_only_a_slow_read_from_known_publishers_is_announced(
     writer, reader = await house.node("writer"), await house.node("reader")
     await house.publish(writer, 1, keep=True)
     announced = []
-    announce = NodeTopicHost.announce_subscribing
+    announce = Members.announce_subscribing
 
     def record(host, *, subscribes):
         announced.append(subscribes)
         announce(host, subscribes=subscribes)
 
-    monkeypatch.setattr(NodeTopicHost, "announce_subscribing", record)
+    monkeypatch.setattr(Members, "announce_subscribing", record)
     for _ in range(10):
         assert await current(reader) == 1
         await asyncio.sleep(0.5)
