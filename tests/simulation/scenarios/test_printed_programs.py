@@ -77,14 +77,14 @@ async def test_the_keeper_has_the_history_of_the_last_hour(world, tmp_path, monk
     monkeypatch.chdir(tmp_path)
     house, history = House(world, tmp_path), []
     keeper, sensor = await house.node("keeper"), await house.node("sensor")
-    keeper.run(execute(block_with("keepers.md", "node.keeper("), node=keeper.node))
+    keeper.run(execute(block_with("state.md", "node.keeper("), node=keeper.node))
     await asyncio.sleep(5)
     for value in range(3):
         await sensor.run(sensor.node.publish("sensors/cellar", value))
         await asyncio.sleep(2)
     await sensor.exit()
     reader = await house.node("reader")
-    read = block_with("keepers.md", "last_hour =") + "history += last_hour"
+    read = block_with("state.md", "last_hour =") + "history += last_hour"
     assert await reader.run(execute(read, node=reader.node, time=time, history=history)) is None
     assert [message.value for message in history] == [0, 1, 2]
 
