@@ -11,24 +11,37 @@ from time import monotonic
 from types import FrameType
 from typing import Any, Self
 
+from covey.util.internals import cancelling_errors
+
 REPEAT_WINDOW = 0.1
 """Seconds within which another SIGTERM counts as the same one. `timeout` signals the process, and then its group."""
 _active: list[StopSignals] = []
 
 
 class Abandoned(BaseException):
-    """Stands for an end that is not normal, but not known to be a failure either. It is never raised."""
+    """Stands for an end that is not normal, but not known to be a failure either. It is never raised.
+
+    Args:
+        error: the exception that the program was handling, if any.
+    """
+
+    def __init__(self, error: BaseException | None = None) -> None:
+        super().__init__()
+        self.error = error
 
 
 def is_failure(error: BaseException | None) -> bool:
     """Return whether a block that ends with this exception belongs to a program that failed or was terminated.
 
-    A normal end, `sys.exit(0)`, Ctrl-C and other cancellations are not failures.
+    A normal end, `sys.exit(0)`, Ctrl-C and other cancellations are not failures, unless another task's failure is
+    their cause.
     """
     if any(signal.SIGTERM in stop.received for stop in _active):
         return True
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_failure, error.exceptions))
+    if isinstance(error, asyncio.CancelledError):
+        return any(map(is_failure, cancelling_errors()))
     if isinstance(error, SystemExit) and not isinstance(error, KeyboardInterrupt):
         return error.code not in (None, 0)
     return isinstance(error, Exception)
@@ -43,7 +56,13 @@ def is_crash(error: BaseException | None) -> bool:
         return False
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_crash, error.exceptions))
-    return isinstance(error, Exception) and not _comes_from_handler(error)
+    if isinstance(error, asyncio.CancelledError):
+        return any(map(is_crash, cancelling_errors()))
+    if isinstance(error, Abandoned):
+        return is_crash(error.error)
+    # click and Typer raise such an error in place of `SystemExit`.
+    is_exit = isinstance(error, RuntimeError) and hasattr(error, "exit_code")
+    return isinstance(error, Exception) and not is_exit and not _comes_from_handler(error)
 
 
 def is_normal_end(error: BaseException | None) -> bool:

@@ -56,6 +56,25 @@ async def test_a_task_can_stop_being_the_current_one():
     assert (meanwhile, asyncio.current_task()) == (None, task)
 
 
+async def test_a_cancelled_task_finds_the_error_of_its_group():
+    found = []
+
+    async def wait():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            found.extend(internals.cancelling_errors())
+
+    async def fail():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(wait())
+            group.create_task(asyncio.sleep("never"))
+
+    with pytest.raises(ExceptionGroup) as raised:
+        await fail()
+    assert set(found) == set(raised.value.exceptions)
+
+
 async def test_a_callback_can_resume_a_task_at_once():
     future, steps = internals.ResumingFuture(), []
     asyncio.get_running_loop().call_soon(lambda: (future.resume(), steps.append("returned")))

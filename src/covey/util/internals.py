@@ -12,7 +12,8 @@ import dis
 import logging
 import selectors
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from contextvars import Context
 from types import FrameType
 from typing import Any, Final
@@ -39,6 +40,39 @@ def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None
 def enter_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
     """Undo `leave_task`."""
     asyncio.tasks._enter_task(loop, task)
+
+
+def cancelling_errors() -> list[BaseException]:
+    """Return the exceptions because of which a `TaskGroup` or a `Runner` is cancelling the current task.
+
+    The `CancelledError` does not name them, and they are raised again only after the task has ended.
+    """
+    exits = (asyncio.TaskGroup.__aexit__.__code__, asyncio.Runner.__exit__.__code__)
+    errors: list[BaseException] = []
+    for frame in _enclosing_frames():
+        for value in list(frame.f_locals.values()):
+            # `isinstance` would evaluate the lazy proxies of web frameworks.
+            if issubclass(type(value), asyncio.TaskGroup):
+                errors += getattr(value, "_errors", None) or ()
+            elif frame.f_code in exits and isinstance(value, BaseException):
+                errors.append(value)
+    return [error for error in errors if not isinstance(error, asyncio.CancelledError)]
+
+
+def _enclosing_frames() -> Iterator[FrameType]:
+    """Yield the frames of this thread's stack, and those of the tasks that wait for the current one."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+    waiting: list[asyncio.FutureCallGraph] = []
+    with suppress(RuntimeError):  # No loop is running, or two tasks wait for each other.
+        if graph := asyncio.capture_call_graph():
+            waiting += graph.awaited_by
+    while waiting:
+        graph = waiting.pop()
+        yield from (entry.frame for entry in graph.call_stack)
+        waiting += graph.awaited_by
 
 
 def uses_select(loop: asyncio.AbstractEventLoop) -> bool:

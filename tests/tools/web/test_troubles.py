@@ -44,6 +44,27 @@ async def main():
 
 covey.run(main())
 """
+ENDINGS = {
+    "left-open": "node = covey.blocking.Node(name).open(); node.wait_for_peers(1); 1 / 0",
+    "finally": """
+node = covey.blocking.Node(name).open()
+try:
+    node.wait_for_peers(1); 1 / 0
+finally:
+    node.close()
+""",
+    "atexit": "node = covey.blocking.Node(name).open(); atexit.register(node.close); node.wait_for_peers(1); 1 / 0",
+    "task-group": """
+async def fail():
+    1 / 0
+async def main():
+    async with asyncio.TaskGroup() as group, covey.Node(name) as node:
+        await node.wait_for_peers(1)
+        group.create_task(fail())
+        await node.forever()
+covey.run(main())
+""",
+}
 TROUBLES = "[...document.querySelectorAll('.trouble .name')].map((one) => one.innerText)"
 MACHINES = "[...document.querySelectorAll('.machine h2')].map((one) => one.innerText)"
 
@@ -166,6 +187,17 @@ async def test_only_an_exception_is_a_failure_and_one_page_can_dismiss_it(lan, b
         await shows(other, "#troubles", "thermometer")
         await shows(other, "tbody", "died of an exception")
         await keep_picture(other, "events")
+
+
+async def test_an_exception_is_a_failure_even_if_it_leaves_no_block_of_the_node(lan, browser):
+    first, second = lan(2).hosts
+    async with agent_on(first) as (agent, url):
+        page = await browser.open(url)
+        for name, code in ENDINGS.items():
+            program = f"import asyncio, atexit, covey.blocking\nname = {name!r}\n{code}"
+            await second.start([sys.executable, "-B", "-c", program])
+            assert f"{name} (failed" in await agent.read_until("exited")
+        await shows(page, "#verdict", f"1 of {len(ENDINGS) + 1} nodes are healthy")
 
 
 async def test_the_headline_names_the_machine_that_has_lost_its_link(lan, browser):
