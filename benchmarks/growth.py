@@ -8,7 +8,7 @@ The first figure is each role's resident memory after the 20 jobs of one minute.
 as they can, so the tables that expire hold far more than they would at 20 jobs a minute. The exit status is 1 if a role
 has doubled its memory.
 
-The default run takes hours, because working jobs wait for killed ones. `docs/performance.md` has options for minutes.
+The default run takes hours, because working jobs wait for killed ones. `README.md` here has options for minutes.
 """
 
 from __future__ import annotations
