@@ -102,12 +102,17 @@ def test_shell_blocks_have_no_comments() -> None:
     assert comments == []
 
 
-def test_pages_and_messages_name_extras_in_one_way() -> None:
+def test_pages_install_extras_from_the_clone_and_messages_name_packages() -> None:
+    """The name covey is not registered on PyPI, so anybody's package could answer for an extra of it."""
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
-    text = "".join([*PAGES.values(), *(path.read_text("utf-8") for path in modules().values())])
-    assert set(re.findall(r"\bcovey\[([\w-]+)\]", text)) == set(extras)
-    names = "|".join(extras)
-    assert re.findall(rf"[./]\w*(?<!covey)\[(?:{names})\]'|`(?:{names})`\s+extra\b", text) == []
+    pages = "".join(PAGES.values())
+    source = "".join(path.read_text("utf-8") for path in modules().values())
+    assert re.findall(r"\bcovey\[[\w-]+\]", pages + source) == []
+    assert set(re.findall(r"'\.\[([\w-]+)\]'", pages)) == set(extras)
+
+    optional = {requirement.partition(">")[0] for extra in extras.values() for requirement in extra}
+    advised = " ".join(re.findall(r"pip install ([\w -]+)", source)).split()
+    assert optional <= set(advised)
 
 
 def test_every_command_is_mentioned() -> None:
