@@ -57,12 +57,14 @@ class Download:
 
     Attributes:
         verdict: the result, once `run` has returned.
+        committed: the result of the update, which may also end after `close`.
     """
 
     def __init__(
         self, node: Node, sender: Peer, inbox: str, folder: bytes, offer: Offer, hello: Hello
     ) -> None:
         self.verdict: Verdict | None = None
+        self.committed: Verdict | None = None
         self._node = node
         self._sender = sender
         self._inbox = inbox
@@ -130,7 +132,11 @@ class Download:
             await self._receive(store)
         self._phase = Phase.STORING
         self._tell()
-        return await self._writer.run(store.commit)
+        return await self._writer.run(self._commit, store)
+
+    def _commit(self, store: Store) -> Verdict:
+        self.committed = replace(store.commit(), received=self._received)
+        return self.committed
 
     async def _fetch_manifest(self) -> Manifest:
         check_encoded_size(self._offer.manifest_size)

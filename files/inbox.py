@@ -24,7 +24,7 @@ from .download import Download, SenderLost
 from .manifest import text_of
 from .state import open_inbox
 from .store import tidy
-from .wire import DEFAULT_INBOX, Fetch, Hello, Offer, Outcome
+from .wire import DEFAULT_INBOX, Fetch, Hello, Offer, Outcome, Verdict
 from .worker import Stopped, Worker
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class Arrival(Value):
 
     Attributes:
         name: the file or folder in the inbox.
-        sender: the name of the machine that has sent it.
+        sender: the name of the machine that has sent it; empty for an update that was completed after a crash.
         outcome: `updated`, `unchanged` or `failed`.
         error: why it has failed.
         received: the bytes that came over the network.
@@ -60,6 +60,8 @@ class Arrival(Value):
 def arrival_text(arrival: Arrival) -> str:
     """Return a line for a log."""
     details = {"updated": f" ({size_text(arrival.received)} received)", "failed": f": {arrival.error}"}
+    if not arrival.sender:
+        return f"{arrival.name}: {arrival.outcome} (completed after a crash)"
     return f"{arrival.name} from {arrival.sender}: {arrival.outcome}{details.get(arrival.outcome, '')}"
 
 
@@ -118,7 +120,7 @@ class FileInbox:
             stack.callback(lambda: self._note_closing(worker.close(), lambda: worker.stalled))
             try:
                 await worker.run(self._open)
-                await worker.run(tidy, self._folder, worker)
+                await self._tidy(worker)
             except OSError as error:
                 raise ResourceError.of(os.fsdecode(error.filename or self._folder), error) from error
             stack.push_async_callback(
@@ -166,7 +168,17 @@ class FileInbox:
         while True:
             await asyncio.sleep(_TIDY_INTERVAL)
             with suppress(OSError):  # The inbox is gone, which each transfer reports.
-                await worker.run(tidy, self._folder, worker)
+                await self._tidy(worker)
+
+    async def _tidy(self, worker: Worker) -> None:
+        for name in await worker.run(tidy, self._folder, worker):
+            self._note_arrival(name, "", Verdict("updated"))
+
+    def _note_arrival(self, name: bytes, sender: str, verdict: Verdict | None) -> None:
+        if verdict is not None:
+            text = text_of(name[:255])
+            self._arrivals.append(Arrival(text, sender, verdict.outcome, verdict.error, verdict.received))
+            self._has_changed.set()
 
     def _note_closing(self, closing: asyncio.Future[None], stalled: Callable[[], float]) -> None:
         self._closing[closing] = stalled
@@ -185,7 +197,8 @@ class FileInbox:
         download = Download(self._node, call.peer, self._inbox, self._folder, offer, hello)
         key = call.peer.uuid, offer.transfer
         self._downloads[key] = download
-        running = asyncio.create_task(self._run(download, offer, call), name="receiving files")
+        sender = machine_name(self._node, call.peer)
+        running = asyncio.create_task(self._run(download, offer, sender), name="receiving files")
         try:
             while True:
                 report = download.take_report()
@@ -199,20 +212,22 @@ class FileInbox:
             if self._downloads.get(key) is download:
                 del self._downloads[key]
             running.cancel()
-            self._note_closing(download.close(), lambda: download.take_report().stalled)
+            closing = download.close()
+            if download.verdict is None:
+                # A begun update ends without its sender, and the next transfer would only report `unchanged`.
+                closing.add_done_callback(
+                    lambda _: self._note_arrival(offer.name, sender, download.committed)
+                )
+            self._note_closing(closing, lambda: download.take_report().stalled)
             await asyncio.gather(running, return_exceptions=True)
 
-    async def _run(self, download: Download, offer: Offer, call: Call) -> None:
+    async def _run(self, download: Download, offer: Offer, sender: str) -> None:
         try:
             await download.run()
         except SenderLost as error:
             raise ServiceError(f"it has lost the sender: {error}", code=wire.TRY_AGAIN) from None
-        verdict = download.verdict
-        if verdict is not None and not offer.dry_run:
-            sender = machine_name(self._node, call.peer)
-            name = text_of(offer.name[:255])
-            self._arrivals.append(Arrival(name, sender, verdict.outcome, verdict.error, verdict.received))
-            self._has_changed.set()
+        if not offer.dry_run:
+            self._note_arrival(offer.name, sender, download.verdict)
 
     @built_in
     async def _relay(self, call: Call) -> AsyncIterator[bytes]:

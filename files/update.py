@@ -50,20 +50,26 @@ def update(state: State, journal: Journal, worker: Worker) -> None:
         os.unlink(state.journal)
         raise
     errors = _complete(state, journal, worker)
-    _remove_leftover(state.replaced, tick)
+    with suppress(Stopped):  # The update has taken effect, so its result must not be lost.
+        _remove_leftover(state.replaced, tick)
     if errors:
         raise TransferError(_partly_updated(state.name, errors[0]))
 
 
-def settle(state: State, worker: Worker) -> None:
-    """Complete the update that a crash has interrupted, if there is one. What fails blocks no later transfer."""
+def settle(state: State, worker: Worker) -> bool:
+    """Complete the update that a crash has interrupted, and return whether one has succeeded.
+
+    What fails blocks no later transfer.
+    """
     journal = _read_journal(state)
+    errors = []
     if journal is not None:
         # A staged entry that is missing was moved before the crash, and a missing folder was removed on purpose.
         errors = [error for error in _complete(state, journal, worker) if error.errno != errno.ENOENT]
         if errors:
             _log.warning("%s", _partly_updated(state.target, errors[0]))
     _remove_leftover(state.replaced, state.touching(worker.tick))
+    return journal is not None and not errors and os.path.lexists(state.target)
 
 
 def _read_journal(state: State) -> Journal | None:

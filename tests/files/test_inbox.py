@@ -9,7 +9,7 @@ import pytest
 import covey
 import covey.blocking
 from covey.files import download, inbox, update
-from tests.files.trees import read_tree, write_tree
+from tests.files.trees import deliver, read_tree, write_tree
 from tests.tools.cli import run_covey
 from tests.waiting import until
 
@@ -90,6 +90,49 @@ async def test_a_closing_inbox_completes_an_update_while_its_disk_makes_progress
         assert read_tree(tmp_path / "in/data") == new
         sending.cancel()
         await asyncio.wait([sending])
+
+
+async def test_an_update_that_outlasts_its_sender_is_an_arrival(tmp_path, monkeypatch):
+    source = write_tree(tmp_path / "data", {"main": b"new"})
+    write_tree(tmp_path / "in/data", {"main": b"old"})
+    has_begun = threading.Event()
+    may_continue = threading.Event()
+    take = update._Steps.take
+
+    def take_later(*arguments):
+        has_begun.set()
+        may_continue.wait(PATIENT)
+        take(*arguments)
+
+    monkeypatch.setattr(update._Steps, "take", take_later)
+    async with (
+        covey.Node("a") as node,
+        covey.receive_files(node, tmp_path / "in") as arrivals,
+        covey.Node("head") as head,
+    ):
+        sending = asyncio.create_task(covey.send_files(head, source, force=True, wait=PATIENT))
+        await until(has_begun.is_set)
+        sending.cancel()
+        await asyncio.wait([sending])
+        await until(lambda: arrivals._closing)
+        may_continue.set()
+        await covey.send_files(head, source, wait=PATIENT)
+    assert [(one.sender, one.outcome, one.received) async for one in arrivals] == [
+        ("head", "updated", 3),
+        ("head", "unchanged", 0),
+    ]
+
+
+async def test_an_update_that_is_completed_after_a_crash_is_an_arrival_once(tmp_path, monkeypatch):
+    source = write_tree(tmp_path / "data", {"main": b"new"})
+    with monkeypatch.context() as patch:
+        patch.setattr(update, "_complete", lambda *_: [])  # The journal stays, as after a crash.
+        await asyncio.to_thread(deliver, source, tmp_path / "in")
+    async with covey.Node("a") as node:
+        for expected in (["data: updated (completed after a crash)"], []):
+            async with covey.receive_files(node, tmp_path / "in") as arrivals:
+                assert read_tree(tmp_path / "in/data") == {"main": b"new"}
+            assert [inbox.arrival_text(arrival) async for arrival in arrivals] == expected
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="folders have no modes there")
