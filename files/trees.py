@@ -28,6 +28,9 @@ _MIN_BLOCKS_PER_THREAD: Final = 8
 _JUNCTION: Final = 0xA0000003
 """The reparse tag of a junction or a mounted volume on Windows, which otherwise looks like a folder."""
 
+_INODE_MODULUS: Final = (1 << 64) - 59
+"""The largest prime that a journal can store. ReFS on Windows numbers its files with 128 bits."""
+
 _KINDS: Final = {stat.S_IFDIR: Kind.FOLDER, stat.S_IFLNK: Kind.LINK}
 
 Signature = tuple[int, int, int]
@@ -78,7 +81,7 @@ def look_at(path: bytes, *, follow_links: bool = False) -> Found | None:
             stat.S_IMODE(mode),
             status.st_mtime_ns,
             status.st_size if is_file else 0,
-            status.st_ino,
+            status.st_ino % _INODE_MODULUS,
             status.st_dev,
             status.st_nlink,
             status.st_uid,

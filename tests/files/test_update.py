@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from contextlib import suppress
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -145,6 +146,20 @@ def test_an_update_that_ends_at_any_step_leaves_one_version_by_the_next_start(
         assert read_tree(inbox / "data") == after
         assert not leftovers(inbox) - {"temporary"}
     assert step > 20
+
+
+def test_a_journal_takes_files_whose_numbers_have_128_bits(inbox, new, monkeypatch):
+    lstat = os.lstat
+
+    def lstat_of_refs(path):
+        status = lstat(path)
+        fields = {name: getattr(status, name) for name in dir(status) if name.startswith("st_")}
+        return SimpleNamespace(**fields | {"st_ino": 0x600 << 64 | status.st_ino})
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "lstat", lstat_of_refs)
+        deliver(new, inbox, delete=True)
+    assert read_tree(inbox / "data") == NEW
 
 
 def test_data_and_journal_are_flushed_before_the_first_step_and_folders_after_the_last(
