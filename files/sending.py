@@ -173,6 +173,10 @@ class Sending:
         """Return the name of each machine that the latest transfer has found, or expects."""
         return self._roster.names()
 
+    def has_met_a_machine(self) -> bool:
+        """Whether the latest transfer has met a machine, apart from those in maintenance."""
+        return any(machine.address for machine in self._roster.machines.values())
+
     def _stored_name(self) -> bytes:
         return os.fsencode(
             os.path.basename(os.path.abspath(self._path)) if self._name is None else self._name

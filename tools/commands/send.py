@@ -116,7 +116,7 @@ def command(options: MeshOptions, path: str, stored_name: str | None, *, as_json
         try:
             async with timeout(None) as leaving, node:
                 results = await run_until_one_ends(sending.run(print_result), _show_progress(sending))
-                if not any(result.address for result in results):
+                if not sending.has_met_a_machine():
                     is_selected = bool(given["to"] or given["tags"])
                     write_notice(failure_text(node, _nobody_text(given["inbox"], is_selected=is_selected)))
                 leaving.reschedule(asyncio.get_running_loop().time() + _LEAVING_TIME)

@@ -1,5 +1,6 @@
 """The output and the exit status of `covey send`."""
 
+import asyncio
 import json
 import sys
 
@@ -7,6 +8,8 @@ import pytest
 
 import covey.blocking as covey
 from covey.files.transfer import Progress
+from covey.mesh.headers import HEADER_HOST
+from covey.mesh.node import Node
 from covey.tools.commands.send import progress_text
 from tests.files.trees import read_tree, write_tree
 from tests.tools.cli import run_covey
@@ -52,8 +55,12 @@ def test_names_are_text_and_any_failure_is_the_exit_status(tmp_path, covey_netwo
 
 
 @pytest.mark.integration
-def test_without_a_receiver_it_fails_and_says_what_to_do(tmp_path, covey_network):
-    with covey.Node("other"):
-        done = run_covey("send", str(tmp_path), "--wait", "1")
+@pytest.mark.parametrize("maintenance", ["", "new disk"])
+async def test_without_a_receiver_it_fails_and_says_what_to_do(tmp_path, covey_network, maintenance):
+    async with Node("other", headers={HEADER_HOST: "other"}) as agent:
+        machine = agent._running.start_machine()
+        await machine.announce()
+        machine.set_maintenance(maintenance)
+        done = await asyncio.to_thread(run_covey, "send", str(tmp_path), "--wait", "1")
     assert done.returncode == 1
     assert "covey receive FOLDER" in done.stderr
