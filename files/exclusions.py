@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from itertools import filterfalse
 
 from covey.errors import OptionError
 
@@ -32,7 +33,8 @@ def exclusion_of(patterns: Sequence[bytes]) -> IsExcluded | None:
 
     lines = list(map(_decoded, patterns))
     try:
-        files = GitIgnoreSpec.from_lines(lines, backend="simple")
+        # A walk enters no excluded folder, so files need no patterns for folders. pathspec lets "logs/**/" match files.
+        files = GitIgnoreSpec.from_lines(filterfalse(_is_for_folders, lines), backend="simple")
         # Given "logs/", pathspec answers for the folder's contents, which "logs/**" matches although it spares the
         # folder. So a folder is matched like a file, against patterns without their final slash.
         folders = GitIgnoreSpec.from_lines(map(_without_final_slash, lines), backend="simple")
@@ -41,8 +43,12 @@ def exclusion_of(patterns: Sequence[bytes]) -> IsExcluded | None:
     return lambda path, is_folder: (folders if is_folder else files).match_file(_decoded(path))
 
 
+def _is_for_folders(line: str) -> bool:
+    return line.rstrip().endswith("/")
+
+
 def _without_final_slash(line: str) -> str:
-    return line.rstrip()[:-1] if line.rstrip().endswith("/") else line
+    return line.rstrip()[:-1] if _is_for_folders(line) else line
 
 
 def _decoded(name: bytes) -> str:

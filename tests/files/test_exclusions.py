@@ -20,6 +20,7 @@ FILES = {"a.py", "a.log", "logs/b.log", "logs/keep", "sub/logs", "sub/ü.py"}
         ("/*.log", {"a.log"}),
         ("logs", {"logs/b.log", "logs/keep", "sub/logs"}),
         ("logs/", {"logs/b.log", "logs/keep"}),
+        ("logs/**/", set()),
         ("sub/ü.*", {"sub/ü.py"}),
         (["logs/", "!logs/keep"], {"logs/b.log", "logs/keep"}),
         (["logs/**", "!logs/keep"], {"logs/b.log"}),
