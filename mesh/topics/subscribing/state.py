@@ -53,8 +53,8 @@ class KeeperAnswer(NamedTuple):
     """What one node's keepers have told a `get` after their stored messages: their patterns, and whom else to ask."""
 
     stored: Sequence[TopicPattern]
-    named: NamedHolders | None
-    """The other nodes that hold matching values; None if the keeper has not said."""
+    named: NamedHolders
+    """The other nodes that hold matching values."""
 
 
 class Answers:

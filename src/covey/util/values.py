@@ -49,7 +49,7 @@ class _ValueType(msgspec.StructMeta):
     def __signature__(cls) -> inspect.Signature:
         """The fields, with the default `...` for required ones.
 
-        The first version's signature was `*args, **kwargs`, so tools that compare versions would report a required
+        These defaults are among the promised signatures, so tools that compare releases would report a required
         argument as a breaking change.
         """
         fields = super().__signature__.parameters.values()
