@@ -45,8 +45,7 @@ def _row(option: Option[Any], types: list[str]) -> str:
     cells = (
         f"`{option.name}`",
         kind,
-        str(default),
-        option.unit,
+        f"{default} {option.unit}".strip(),
         ", ".join(sorted(types)) or "all",
         option.doc,
     )
@@ -57,8 +56,8 @@ def render() -> str:
     """Return the page in Markdown."""
     lines = [
         _HEAD,
-        "| option | type | default | unit | sockets | meaning |",
-        "| --- | --- | --- | --- | --- | --- |",
+        "| option | type | default | sockets | meaning |",
+        "| --- | --- | --- | --- | --- |",
         *[_row(option, types) for option, types in all_options()],
         "",
     ]
