@@ -91,7 +91,7 @@ async def test_the_keeper_has_the_history_of_the_last_hour(world, tmp_path, monk
 
 async def test_a_handler_can_be_tested_without_nodes():
     planner = block_with("services.md", "class Plan").partition("async with")[0]
-    test = block_with("testing.md", "SimpleNamespace") + "await test_the_planner_rejects_a_negative_x()"
+    test = block_with("testing.md", "Call.of") + "await test_the_planner_rejects_a_negative_x()"
     assert await execute(planner + test, dataclass=dataclass) is None
 
 
