@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from itertools import filterfalse
 
 from covey.errors import OptionError
 
@@ -31,10 +30,10 @@ def exclusion_of(patterns: Sequence[bytes]) -> IsExcluded | None:
         return None
     from pathspec import GitIgnoreSpec
 
-    lines = list(map(_decoded, patterns))
+    # pathspec lets "logs/**/" match the files in logs too. To Git, it means "logs/**/*/", the folders below logs.
+    lines = [re.sub(r"/\*\*/ *\Z", "/**/*/", _decoded(pattern)) for pattern in patterns]
     try:
-        # A walk enters no excluded folder, so files need no patterns for folders. pathspec lets "logs/**/" match files.
-        files = GitIgnoreSpec.from_lines(filterfalse(_is_for_folders, lines), backend="simple")
+        files = GitIgnoreSpec.from_lines(lines, backend="simple")
         # Given "logs/", pathspec answers for the folder's contents, which "logs/**" matches although it spares the
         # folder. So a folder is matched like a file, against patterns without their final slash.
         folders = GitIgnoreSpec.from_lines(map(_without_final_slash, lines), backend="simple")
@@ -43,12 +42,8 @@ def exclusion_of(patterns: Sequence[bytes]) -> IsExcluded | None:
     return lambda path, is_folder: (folders if is_folder else files).match_file(_decoded(path))
 
 
-def _is_for_folders(line: str) -> bool:
-    return line.rstrip().endswith("/")
-
-
 def _without_final_slash(line: str) -> str:
-    return line.rstrip()[:-1] if _is_for_folders(line) else line
+    return line.rstrip()[:-1] if line.rstrip().endswith("/") else line
 
 
 def _decoded(name: bytes) -> str:

@@ -21,6 +21,7 @@ FILES = {"a.py", "a.log", "logs/b.log", "logs/keep", "sub/logs", "sub/ü.py"}
         ("logs", {"logs/b.log", "logs/keep", "sub/logs"}),
         ("logs/", {"logs/b.log", "logs/keep"}),
         ("logs/**/", set()),
+        (["/*", "!logs/"], FILES - {"logs/b.log", "logs/keep"}),
         ("sub/ü.*", {"sub/ü.py"}),
         (["logs/", "!logs/keep"], {"logs/b.log", "logs/keep"}),
         (["logs/**", "!logs/keep"], {"logs/b.log"}),
