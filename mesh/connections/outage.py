@@ -173,7 +173,7 @@ class OutageQuarantine:
             self._survivors.add(record.uuid)
             connections.topics.interrupt_peer(record.uuid)
             if (connection := connections.outgoing.get(record.uuid)) is not None:
-                connection.reset()
+                connection.redial(connection.endpoint)
 
     def _are_only_some_back(self) -> bool:
         back = sum(map(self._table.is_alive, self._silent))

@@ -68,9 +68,7 @@ async def start(world, folder, layout, expired):
 
 @pytest.mark.parametrize("layout", ["link", "routed"])
 @pytest.mark.parametrize(("outage", "expired"), [(7, None), (14, None), (100, None), (14, 60)])
-# With about one seed in 16, a connection is redialed just before the quarantine begins, and the kernel still delivers
-# its backlog to the revoked member. That is an open fault of `OutageQuarantine`, which this seed avoids.
-@simulated(seed=1)
+@simulated
 async def test_a_returning_member_exchanges_nothing_with_a_revoked_one(
     world, tmp_path, layout, outage, expired
 ):
@@ -88,6 +86,23 @@ async def test_a_returning_member_exchanges_nothing_with_a_revoked_one(
     assert {kind for kind, sender, _ in heard["m3"] if sender == "m2"} == set()
     assert {kind for kind, sender, _ in heard["m2"] if sender == "m3"} == set()
     assert {kind for kind, sender, _ in heard["m2"] if sender == "m1"} == {"message", "shout", "call"}
+
+
+@simulated
+async def test_a_connection_that_is_replaced_before_the_quarantine_leaves_no_backlog(world, tmp_path):
+    mesh, security, heard = await start(world, tmp_path, "link", 60)
+    informed, returning, revoked = mesh.members
+    returning.host.unplug()
+    await asyncio.sleep(1)
+    security.revoke("m3", informed)
+    await asyncio.sleep(1)
+    connection = returning.node._running.connections.outgoing.get(revoked.node.uuid)
+    returning.call(connection.redial, connection.endpoint)
+    await asyncio.sleep(5)
+    heard["m3"].clear()
+    returning.host.plug()
+    await asyncio.sleep(10)
+    assert {kind for kind, sender, _ in heard["m3"] if sender == "m2"} == set()
 
 
 @pytest.mark.parametrize("layout", ["link", "routed"])
