@@ -177,6 +177,15 @@ async def test_commands_that_keep_running(shell, node):
         await stop(program)
 
 
+async def test_a_subscriber_marks_a_deletion(shell, node, tmp_path):
+    async with node.keeper("temp/", tmp_path / "temp.db"):
+        subscriber = await shell.start(f"sub temp/ --json {MESH}")
+        await subscriber.read_json(value=21.5)
+        await node.clear("temp/kitchen", timeout=60)
+        check_fields("sub: deletion", await subscriber.read_json(deleted=True))
+        await stop(subscriber)
+
+
 async def test_commands_for_files(shell, tmp_path):
     (tmp_path / "weights").write_bytes(b"1")
     receiving = await shell.start(f"receive inbox --json {MESH}")
@@ -257,7 +266,10 @@ async def test_the_routes_of_the_agent(shell, node):
         await wait_for_fields("GET /topics/PATTERN", partial(get_json, "/topics/temp/"))
         check_fields("PUT /topics/TOPIC", json.loads(await request("PUT", "/topics/light?keep=1", data="on")))
         assert await request("GET", "/topics/light") == "on"
-        await request("DELETE", "/topics/light", 204)
+        async with session.get("/topics/light", headers={"Accept": "text/event-stream"}) as events:
+            await request("DELETE", "/topics/light", 204)
+            deletion = await anext(line async for line in events.content if b'"deleted"' in line)
+            check_fields("GET /topics/PATTERN: deletion", json.loads(deletion.removeprefix(b"data:")))
         await request("GET", "/topics/light", 404)
         assert await request("POST", "/services/upper", data="hello") == "HELLO"
         await request("POST", "/services/nothing?timeout=0.5", 404)
