@@ -117,3 +117,41 @@ async def test_the_command_expects_the_keeper_of_what_its_account_has_retained(
     await house.publish(await house.node("panel"), b"an event")
     assert await house.command(get) == 1
     assert ("no keeper of" in capsys.readouterr().err) != is_cleared
+
+
+async def hasty_read(reader):
+    """Return like `read`, but give up before a silent node counts as dead, or a successor has had time to serve."""
+
+    async def attempt():
+        try:
+            return await reader.node.current(TOPIC, timeout=1)
+        except IncompleteResult:
+            return INCOMPLETE
+
+    return await reader.run(attempt())
+
+
+@pytest.mark.parametrize("holder", HOLDERS)
+@simulated
+async def test_a_holder_that_falls_silent_before_it_dies_is_still_expected(world, tmp_path, holder):
+    house = House(world, tmp_path)
+    process, reader = await start(house, holder, b"21"), await house.node("reader")
+    assert await read(reader, "current", TOPIC) == b"21"
+    process.stop()
+    assert await hasty_read(reader) == INCOMPLETE
+    process.kill()
+    await asyncio.sleep(60)
+    for node in (reader, await house.node("reader")):
+        assert await read(node, "current", TOPIC) == INCOMPLETE
+
+
+@pytest.mark.parametrize("holder", ["broker", "bridge"])
+@simulated
+async def test_jobs_with_short_timeouts_notice_that_a_holder_has_lost_the_value(world, tmp_path, holder):
+    house = House(world, tmp_path)
+    first = await after_a_read(house, holder, "new")
+    await start(house, holder, name="empty")
+    for _ in range(2):  # The holder may still be loading its values.
+        assert await hasty_read(first) == INCOMPLETE
+    await first.exit()
+    assert await hasty_read(await house.node("reader")) is None
