@@ -6,6 +6,9 @@ import pytest
 
 from covey import OptionError
 from covey.mesh.topics.releases import Releases
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import Guest, OpenAccess
 from covey.tools.commands import clear, pub
 from tests.simulation import simulated
 from tests.simulation.commands import run_command
@@ -200,3 +203,39 @@ async def test_a_topic_that_has_only_values_below_it_is_not_cleared(world, tmp_p
     await run_command(house.host("shell"), pub, "house", "1", "--retain", discover="beacon")
     assert await is_cleared("house")
     assert await house.get() == [b"21"]
+
+
+@pytest.mark.parametrize(("kept_topic", "seconds"), [("camera/status", 1.5), ("house/window", 3)])
+@simulated
+async def test_a_paused_publisher_delays_a_deletion_by_http_only_briefly(
+    world, tmp_path, kept_topic, seconds
+):
+    house = House(world, tmp_path)
+    broker, detector, other = [await house.node(name) for name in ("broker", "detector", "other")]
+    server = await broker.enter(broker.call(MqttServer, broker.node, OpenAccess(), ClientLimits(), ""))
+    await other.run(other.node.publish(kept_topic, b"on", keep=True))
+    await house.publish(detector, b"on", keep=True)
+    await asyncio.sleep(5)
+    other.stop()
+    began = world.now
+    await broker.run(server.broker.forget(Guest(""), TOPIC))
+    assert world.now - began < seconds
+    other.resume()
+    assert await house.get() == []
+
+
+@pytest.mark.parametrize("write", ["retain", "keep"])
+@simulated
+async def test_a_deletion_spares_the_value_that_its_program_writes_afterwards(world, tmp_path, write):
+    house = House(world, tmp_path)
+    await house.keeper()
+    await house.command(pub, "21", "--retain")
+    process = await house.node("detector")
+    node = process.node
+
+    async def clear_and_write():
+        writing = node.retain(TOPIC, b"on") if write == "retain" else node.publish(TOPIC, b"on", keep=True)
+        await asyncio.gather(node.clear(TOPIC), writing)
+
+    await process.run(clear_and_write())
+    assert await house.get() == [b"on"]
