@@ -116,8 +116,10 @@ def command(options: MeshOptions, path: str, stored_name: str | None, *, as_json
         try:
             async with timeout(None) as leaving, node:
                 results = await run_until_one_ends(sending.run(print_result), _show_progress(sending))
-                if not sending.has_met_a_machine():
-                    is_selected = bool(given["to"] or given["tags"])
+                is_selected = bool(given["to"] or given["tags"])
+                # Unless it was selected, a machine in maintenance may never have had this inbox.
+                has_met_selected = is_selected and any(result.address for result in results)
+                if not (has_met_selected or sending.has_met_a_machine()):
                     write_notice(failure_text(node, _nobody_text(given["inbox"], is_selected=is_selected)))
                 leaving.reschedule(asyncio.get_running_loop().time() + _LEAVING_TIME)
         except TimeoutError:

@@ -55,12 +55,12 @@ def test_names_are_text_and_any_failure_is_the_exit_status(tmp_path, covey_netwo
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("maintenance", ["", "new disk"])
-async def test_without_a_receiver_it_fails_and_says_what_to_do(tmp_path, covey_network, maintenance):
+@pytest.mark.parametrize(("maintenance", "options"), [("", ()), ("disk", ()), ("disk", ("--to", "other"))])
+async def test_without_a_receiver_it_fails_and_says_what_to_do(tmp_path, covey_network, maintenance, options):
     async with Node("other", headers={HEADER_HOST: "other"}) as agent:
         machine = agent._running.start_machine()
         await machine.announce()
         machine.set_maintenance(maintenance)
-        done = await asyncio.to_thread(run_covey, "send", str(tmp_path), "--wait", "1")
+        done = await asyncio.to_thread(run_covey, "send", str(tmp_path), "--wait", "3", *options)
     assert done.returncode == 1
-    assert "covey receive FOLDER" in done.stderr
+    assert ("covey receive FOLDER" in done.stderr) == (not options)
