@@ -186,11 +186,11 @@ class Refused(Value):
 ClusterEvent: TypeAlias = NodeUp | NodeDown | LinkUp | LinkDown
 """A kernel report on the machines of a TIPC cluster."""
 
-PeerEvent: TypeAlias = "Entered | Exited | Evasive | Joined | Left | Offered | Withdrew | Whisper | Shout"
+type PeerEvent = Entered | Exited | Evasive | Joined | Left | Offered | Withdrew | Whisper | Shout
 """An event that concerns one peer."""
 
-Event: TypeAlias = "PeerEvent | Missed | ClusterEvent | Refused"
+type Event = PeerEvent | Missed | ClusterEvent | Refused
 """Anything that `Node.events` yields."""
 
-AnyEvent: TypeAlias = "Event | Recovered | Restated"
+type AnyEvent = Event | Recovered | Restated
 """Anything that the parts of a node receive."""

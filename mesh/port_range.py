@@ -6,13 +6,13 @@ import errno
 import os
 import re
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from covey.errors import OptionError
 from covey.util.logs import get_logger
 from covey.util.values import Value
 
-PortsOption: TypeAlias = "str | range | tuple[int, int]"
+type PortsOption = str | range | tuple[int, int]
 """The values of the option `ports`: "26700-26799", a `range`, the first and the last port, or "any"."""
 
 VARIABLE: Final = "COVEY_PORTS"

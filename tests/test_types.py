@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from annotationlib import Format, get_annotations
 from pathlib import Path
 from typing import assert_type
 
@@ -88,4 +89,4 @@ def test_mypy_finds_misspelt_names_options_and_values(tmp_path: Path) -> None:
 def test_type_checkers_know_every_option() -> None:
     types = {int: "int", bool: "bool", bytes: "bytes | str", str: "str", dict: "Mapping[str, bytes]"}
     declared = {option.name: types[type(option.default)] for option, _ in all_options()}
-    assert {name: hint.__forward_arg__ for name, hint in Options.__annotations__.items()} == declared
+    assert get_annotations(Options, format=Format.STRING) == declared

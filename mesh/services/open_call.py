@@ -5,7 +5,6 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import TypeAlias
 
 import msgspec
 
@@ -15,7 +14,7 @@ from ..peer import Peer
 from .messages import Answer, Items
 from .providers import Load
 
-ItemHandler: TypeAlias = "Callable[[OpenCall, Items], None]"
+type ItemHandler = Callable[[OpenCall, Items], None]
 """Receives the items of a stream."""
 
 
