@@ -74,19 +74,25 @@ def command(
             plan = Plan(survey, names, options)
             if plan.former:
                 write_notice(f"already removed: {plan.names(plan.former)}")
-            if not plan.removed:
-                _report(survey, plan, await removal.spread(survey, survey.programs), options, as_json=as_json)
-                return 0
-            plan.check(cuts_off_unlisted=unlisted)
-            for line in plan.preview():
-                write_notice(line)
-            if not yes and sys.stdin.isatty():
-                await _confirm(f"Remove {plan.names(plan.removed)}?")
-                # Programs may have started while the user was reading.
-                survey = Survey(node, survey.listing)
+            if plan.removed:
+                plan.check(cuts_off_unlisted=unlisted)
+                for line in plan.preview():
+                    write_notice(line)
+                if not yes and sys.stdin.isatty():
+                    await _confirm(f"Remove {plan.names(plan.removed)}?")
+                    # Programs may have started while the user was reading.
+                    survey = Survey(node, survey.listing)
+            elif silent := [entry for entry in plan.staying if not survey.hosts(entry)]:
+                write_notice(
+                    f"not running, and so not asked whether it was paired again since: {plan.names(silent)}; "
+                    "if it was, it is still a member, so repeat this command while they run"
+                )
             busy = [member.name for member in node._running.discovery.absent.busy(lambda _member: True)]
             write_progress("telling the members")
-            spread = await removal.remove(survey, plan.removed)
+            if plan.removed:
+                spread = await removal.remove(survey, plan.removed)
+            else:
+                spread = await removal.spread(survey, survey.programs)
         _report(survey, plan, spread, options, as_json=as_json)
         if busy:
             write_notice(f"too busy to answer, and so still admitting it until they do: {', '.join(busy)}")

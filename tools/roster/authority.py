@@ -45,6 +45,15 @@ class _Membership(Value):
         return self.options.trust.authority or member_folder(self.options.mesh)
 
 
+class _Spread(Value):
+    """How far a revocation list has come."""
+
+    verdicts: dict[bytes, bool]
+    """For the key of each machine that was seen running, whether all its programs that have answered use the list."""
+    has_busy_programs: bool = False
+    """Whether programs run that have not answered, and so still admit the revoked members."""
+
+
 def list_certified(authority: HeldAuthority, wait: float, *, as_json: bool) -> int:
     """Print the members and guests that are not revoked."""
     with authority.open() as issuer:
@@ -124,9 +133,10 @@ def remove_certified(
         write_notice(f"{member.name} was already removed")
 
     machines = [member for member in staying if not issuer.is_guest(member)]
-    verdicts = (
-        {} if membership is None else _publish(authority, issuer, revocations, membership, machines, wait)
-    )
+    spread = _Spread({})
+    if membership is not None:
+        spread = _publish(authority, issuer, revocations, membership, machines, wait)
+    verdicts = spread.verdicts
     refusing = [member for member in machines if verdicts.get(member.curve_key)]
     admitting = [member for member in machines if member not in refusing]
     if as_json:
@@ -152,7 +162,7 @@ def remove_certified(
     own_key = None if membership is None else membership.seen.own_key
     has_reached_another = any(member.curve_key != own_key for member in refusing)
     is_in_effect = all(verdicts.values()) and (has_reached_another or not admitting)
-    return 0 if is_in_effect else 1
+    return 0 if is_in_effect and not spread.has_busy_programs else 1
 
 
 def _own_membership(authority: HeldAuthority, issuer: Issuer, wait: float) -> _Membership | None:
@@ -186,7 +196,9 @@ def _find(issuer: Issuer, name: str) -> Certificate:
         choices = "; ".join(
             f"{_id_of(member)}, certified from {date(member.not_before)}" for member in remaining
         )
-        raise click.UsageError(f"{name!r} matches {len(remaining)} members; give the ID of one: {choices}")
+        raise click.UsageError(
+            f"{name!r} matches {len(remaining)} members; choose by ID, and name all those of a lost machine: {choices}"
+        )
     return (remaining or found)[0]
 
 
@@ -244,8 +256,8 @@ def _publish(
     membership: _Membership,
     machines: Sequence[Certificate],
     wait: float,
-) -> dict[bytes, bool]:
-    """Spread a list. Return, for the key of each machine that was seen running, whether all its programs use it."""
+) -> _Spread:
+    """Give a list to the running members, and find out which of them use it."""
     folder = membership.folder
     own_key = membership.seen.own_key
     keys = {member.curve_key for member in machines}
@@ -263,7 +275,7 @@ def _publish(
                 break
     except (CoveyError, click.UsageError) as error:
         write_notice(f"the revocation could not be published: {error}")
-        return verdicts
+        return _Spread(verdicts)
     if seen.missing:
         write_notice(f"programs that have not answered lack the revocation: {seen.missing}")
     if os.path.dirname(path) != folder:
@@ -271,7 +283,7 @@ def _publish(
             f"{folder} is read-only; to store the revocation for programs of other accounts that start later, "
             f"run: sudo covey peers{mesh_argument(authority.mesh)}"
         )
-    return verdicts
+    return _Spread(verdicts, has_busy_programs=bool(seen.missing))
 
 
 def _report(

@@ -119,6 +119,21 @@ async def test_a_machine_that_hears_no_broadcasts_catches_up_by_itself(paired, p
 
 
 @pytest.mark.promise("copies")
+async def test_a_repeated_removal_promises_no_more_than_it_knows(paired):
+    office, cellar, laptop = await paired("office", "cellar", "laptop")
+    for _ in range(2):
+        removal = await office.run("remove", "laptop")
+        assert (removal.status, "no other machine knows yet" in removal.errors) == (1, True)
+    assert "not asked whether it was paired again since: cellar" in removal.errors
+
+    await cellar.serve()
+    assert await office.may_call(cellar)
+    assert (await cellar.invite(laptop)).status == 0
+    removal = await office.run("remove", "laptop", "--json")
+    assert (removal.status, "not asked" in removal.errors) == (0, False)
+    assert [member["name"] for member in json.loads(removal.output)["removed"]] == ["laptop"]
+
+
 async def test_a_removal_that_cannot_work_changes_nothing(paired, tmp_path):
     office, cellar, laptop = await paired("office", "cellar", "laptop")
     secret = (office.folder / "secret").read_text()

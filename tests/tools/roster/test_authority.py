@@ -9,11 +9,14 @@ import shutil
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from covey import blocking
 from covey.security.passphrase import Cost
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
+from covey.tools.roster import authority
+from covey.tools.roster.certified_survey import survey
 from tests.tools.commands import test_join
 from tests.tools.commands.test_authority import Terminal, states
 from tests.tools.commands.test_join import join
@@ -85,6 +88,18 @@ def test_a_removal_that_no_other_machine_has_heard_fails(covey, lab):
     assert states(covey) == ["revoked", "valid", "valid"]
 
 
+def test_a_removal_that_a_busy_program_has_not_heard_fails(covey, lab, monkeypatch):
+    def survey_with_busy_program(*arguments, **options):
+        return replace(survey(*arguments, **options), missing="'solver' is busy")
+
+    join_this_machine(covey)
+    join(covey, "cellar")
+    join(covey, "laptop")
+    monkeypatch.setattr(authority, "survey", survey_with_busy_program)
+    with node_of("cellar"):
+        assert "lack the revocation: 'solver' is busy" in covey("remove", "laptop", status=1).errors
+
+
 @pytest.mark.parametrize("way", ["here", "option", "variable", "used before"])
 def test_an_authority_that_is_no_member_revokes_and_says_how_to_publish(covey, lab, monkeypatch, way):
     join(covey, "cellar")
@@ -116,7 +131,7 @@ def test_nobody_is_removed_by_an_unclear_or_declined_request(covey, lab, monkeyp
         join(covey, folder, "--name", "laptop")
     assert "no member has the name" in covey("remove", "tablet", status=2).errors
     errors = covey("remove", "laptop", status=2).errors
-    chosen = errors.partition("give the ID of one: ")[2][:8]
+    chosen = errors.partition("name all those of a lost machine: ")[2][:8]
     assert (
         "not of 'farm'" in covey("remove", chosen, "--authority", str(lab), "--mesh", "farm", status=2).errors
     )
