@@ -38,7 +38,8 @@ class Subscribers:
         on_busy: called with the name of each busy one that is no peer yet.
 
     Attributes:
-        missed: the names of those that have been given up.
+        missed: the names of those that have been given up. One that counted as dead before this node met the mesh
+            is only warned of: a script that repeats a failed command would repeat its message for all the others.
     """
 
     def __init__(
@@ -158,12 +159,16 @@ class Subscribers:
             is_unreachable = not record.is_ready and record.path.failure is not None
             if has_announced_subscriptions and is_unreachable and self._may_want(record):
                 missed[record.uuid] = record.name
-        self.missed = missed
+        self.missed = {uuid: name for uuid, name in missed.items() if not self._was_lost_before(uuid)}
         if missed:
             _log.warning(
                 "peers that subscribe to topics did not connect in time, and miss the last messages: %s",
                 _quoted(missed.values()),
             )
+
+    def _was_lost_before(self, uuid: UUID) -> bool:
+        member = self._discovery.absent.get(uuid)
+        return member is not None and member.description.is_lost
 
 
 class Receivers:
