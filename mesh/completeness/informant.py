@@ -126,6 +126,7 @@ class Informant:
             return
         member = self._absent.put(self._description_of(record, self._connections.clock()), State.LOST, MEMORY)
         member.may_run = may_run
+        member.was_busy = record.silence.has_stalled
         member.location = _host_of(record.endpoint), self._announcer.link_of(record.uuid)
 
     def peer_entered(self, peer: Peer) -> None:

@@ -39,6 +39,7 @@ class AbsentMember:
         is_ruled_out: whether this publisher has given it up, because it is evasive and wants none of the topics.
         is_reported: whether a warning has named it.
         may_run: whether a lost member may only be cut off. Otherwise it has probably been killed.
+        was_busy: whether a lost member was stopped or busy before it died, so that operations have waited for it.
         location: the address and the link of a former peer.
         patience: the seconds of silence after which it counts as dead.
         found_at, heard_at: when it was first reported in its state, and when it last showed a sign of life.
@@ -50,6 +51,7 @@ class AbsentMember:
     is_ruled_out = False
     is_reported = False
     may_run = False
+    was_busy = False
     location = ("", "")
     patience = 0.0
     overdue_at = -inf

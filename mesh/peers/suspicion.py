@@ -103,6 +103,8 @@ class Silence(Struct, eq=False):
     """Consecutive unanswered probes."""
     greetings: int = 0
     """The number of probes that the peer has answered with a greeting."""
+    has_stalled: bool = False
+    """Whether any probe has found the peer stopped or busy."""
 
     report: Suspicion | None = None
     """What other members have reported about the peer."""
@@ -137,3 +139,4 @@ class Silence(Struct, eq=False):
         if stage is not self.stage and stage is not _PINGED:
             _log.debug("%s: suspicion %s -> %s: %s", uuid, self.stage, stage, step)
         self.stage = stage
+        self.has_stalled |= stage is _STALLED

@@ -6,8 +6,10 @@ import pytest
 
 import covey
 from covey.mesh.members.interface import Members
+from covey.tools.commands import pub
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
+from tests.simulation.commands import run_command
 
 pytestmark = pytest.mark.integration
 
@@ -68,6 +70,40 @@ async def test_a_keeper_that_has_certainly_ended_fails_no_later_read(world, tmp_
     assert await read_anew(third.host, "house/level") is None
     assert await third.run(third.node.current("house/level")) is None
     assert "'keeper'" not in caplog.text
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@simulated
+async def test_a_hung_keeper_that_is_killed_during_a_read_fails_it(world, tmp_path, is_new):
+    lan = world.link()
+    third = await world.host("third", lan).start_node()
+    keeper = await start_keeper(world.host("keeper", lan), tmp_path / "house.db")
+    await asyncio.sleep(10)
+    keeper.stop()
+    await asyncio.sleep(3)
+    reader = await third.host.start_node("reader") if is_new else third
+    read = reader.run(reader.node.current("house/level", timeout=20))
+    await asyncio.sleep(2)
+    keeper.kill()
+    with pytest.raises(covey.IncompleteResult, match="'keeper'"):
+        await read
+
+
+@pytest.mark.parametrize(("delay", "has_twin", "status"), [(2, True, 1), (10, True, 0), (10, False, 1)])
+@simulated
+async def test_a_subscriber_that_was_lost_earlier_fails_no_pub_to_others(
+    world, caplog, delay, has_twin, status
+):
+    lan = world.link()
+    third = await world.host("third", lan).start_node()
+    if has_twin:
+        await third.enter(third.call(third.node.subscribe, "jobs/"))
+    monitor, _ = await start_subscriber(world.host("monitor", lan))
+    await asyncio.sleep(10)
+    monitor.host.unplug()
+    await asyncio.sleep(delay)
+    assert await run_command(world.host("job", lan), pub, "jobs/done", "one") == status
+    assert "miss the last messages: 'monitor'" in caplog.text
 
 
 @pytest.mark.parametrize("case", ["misses a message", "has all messages", "has rebooted"])
