@@ -16,6 +16,8 @@ pytestmark = pytest.mark.lan
 
 FAST = {"rate": 1_000_000, "recovery_ivl": 10_000}
 SHAPES = [(10, 5, 1), (700, 200, 1), (300, 100, 3), (1 << 20, 2, 1)]
+LONG_ORIGINAL_DATA = "udp dport 5555 udp length > 1000 @th,96,8 0x04"
+"""Matches ODATA packets with a long message, but not their repairs."""
 
 
 def pgm(host: Host, scheme: str = "epgm") -> str:
@@ -76,6 +78,27 @@ async def test_our_pub_publishes_to_libzmq(
             expected = [digest([b"topic1"] + [pattern(size, number)] * frames) for number in range(count)]
             assert await socket.digest(count, 20.0) == expected
         assert pub.statistics().dropped == 0
+
+
+@pytest.mark.parametrize("gap", [0.01, 0.2], ids=["paced", "isolated"])
+@pytest.mark.interop
+async def test_libzmq_gets_our_last_message_before_a_pause_although_it_was_lost(
+    lan: LanFactory, debian_libzmq: LibzmqFactory, gap: float
+) -> None:
+    here, there = lan(hosts=2).hosts
+    peer = await debian_libzmq(there)
+    socket = await peer.open("SUB", subscribe="", **FAST)
+    await socket.connect(pgm(there))
+    there.drop(100, match=LONG_ORIGINAL_DATA, direction="received")
+    messages = [b"short", b"short", bytes(1000)]
+    async with Pub() as pub, asyncio.timeout(40):
+        with here.inside():
+            await pub.bind(pgm(here))
+        await asyncio.sleep(0.3)
+        for message in messages:
+            await asyncio.sleep(gap)
+            await pub.send(message)
+        assert await socket.digest(3, 20.0) == [digest([message]) for message in messages]
 
 
 @pytest.mark.interop

@@ -60,6 +60,10 @@ class Timers[Key: Hashable]:
             yield key
 
 
+_MAX_FIRST_HEARTBEAT: Final = 0.1
+"""Seconds after which receivers notice the loss of an isolated message."""
+
+
 class SpmSchedule:
     """When a source sends its next SPM (RFC 3208 section 5.1.4).
 
@@ -72,15 +76,25 @@ class SpmSchedule:
         self._ambient = ambient
         self._interval = minimum
         self._ambient_at = now + ambient
+        self._data_sent_at = now
         self.deadline = now
         """When the next SPM is due."""
 
     def data_sent(self, now: float) -> None:
-        """Restart at the shortest interval, so that tail loss is detected quickly."""
+        """Restart at twice the gap before this packet, because in paced traffic the next packet reveals a loss."""
+        gap = now - self._data_sent_at
+        self._data_sent_at = now
+        self._restart(now, max(self._minimum, min(2 * gap, _MAX_FIRST_HEARTBEAT)))
+
+    def repair_sent(self, now: float) -> None:
+        """Restart at the shortest interval."""
+        self._restart(now, self._minimum)
+
+    def _restart(self, now: float, interval: float) -> None:
         if self._ambient_at <= now and self.deadline > now:
             self._ambient_at = now + self._ambient
-        self._interval = self._minimum
-        self.deadline = min(now + self._minimum, self._ambient_at)
+        self._interval = interval
+        self.deadline = min(now + interval, self._ambient_at)
 
     def spm_sent(self, now: float) -> None:
         """Double the interval."""

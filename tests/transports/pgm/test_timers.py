@@ -60,12 +60,21 @@ def test_the_interval_doubles_after_data_up_to_its_maximum() -> None:
     assert steps == pytest.approx([0.005, 0.005, 0.01, 0.02, 0.04, 0.04, 0.04])
 
 
-def test_data_starts_the_cadence_over() -> None:
+@pytest.mark.parametrize(("gap", "delay"), [(0, 0.005), (0.01, 0.02), (0.04, 0.08), (0.3, 0.1)])
+def test_the_first_heartbeat_follows_the_pace_of_the_data(gap: float, delay: float) -> None:
+    heartbeat = SpmSchedule(0.005, 8.0, 0.5, 0.0)
+    heartbeat.spm_sent(0.0)
+    heartbeat.data_sent(0.0)
+    heartbeat.data_sent(gap)
+    assert heartbeat.deadline == pytest.approx(gap + delay)
+
+
+def test_a_repair_starts_the_cadence_over() -> None:
     heartbeat = SpmSchedule(0.005, 8.0, 0.5, 0.0)
     for _ in range(12):
         heartbeat.spm_sent(heartbeat.deadline)
     now = heartbeat.deadline - 1
-    heartbeat.data_sent(now)
+    heartbeat.repair_sent(now)
     assert heartbeat.deadline == now + 0.005
 
 
