@@ -1,6 +1,7 @@
 """Which thread runs a loop: one that waits, an idle worker, or the helper."""
 
 import asyncio
+import math
 import random
 import socket
 import threading
@@ -8,10 +9,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from queue import SimpleQueue
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from covey.blocking.helper import helper
+from covey.blocking.helper import Helper, helper
 from covey.blocking.loop import Loop
 from covey.blocking.socket import BlockingSocket, new_poller
 from covey.messaging import Pull
@@ -50,6 +53,17 @@ class Wire:
             self.loop.remove_reader(self.near)
         self.near.close()
         self.far.close()
+
+
+@needs_helper
+def test_the_helper_knows_a_loop_before_its_descriptor_can_wake_it():
+    known = []
+    unstarted = object.__new__(Helper)
+    unstarted._check_times = {}
+    unstarted._wakes_at = -math.inf
+    unstarted._selector = SimpleNamespace(register=lambda *_: known.extend(unstarted._check_times))
+    unstarted.watch(new := Mock(is_watched=False, due=math.inf))
+    assert known == [new]
 
 
 @needs_helper
