@@ -28,9 +28,7 @@ from typing import NamedTuple
 
 from covey.mqtt.protocol.packets import field, packet
 
-__all__ = ["main"]
-
-_PAYLOAD = bytes(32)
+PAYLOAD = bytes(32)
 _TIMEOUT = 60.0
 _CLIENT_COUNTS = (200, 2000)
 _MOSQUITTO_SETTINGS = "allow_anonymous true\nlog_dest none\nset_tcp_nodelay true\nmax_queued_messages 0\n"
@@ -127,7 +125,8 @@ def _receive(sock: socket.socket, size: int) -> bytes:
     return data
 
 
-def _receive_all(sock: socket.socket, size: int) -> bytes:
+def receive_all(sock: socket.socket, size: int) -> bytes:
+    """Read this many bytes, and return the last piece."""
     data = b""
     while size:
         data = _receive(sock, size)
@@ -135,27 +134,26 @@ def _receive_all(sock: socket.socket, size: int) -> bytes:
     return data
 
 
-def _connect(
-    broker: Broker, name: str, filters: Sequence[str] = (), qos: int = 0, will: str = ""
-) -> socket.socket:
-    sock = socket.create_connection(("127.0.0.1", broker.port), _TIMEOUT)
+def connect(port: int, name: str, filters: Sequence[str] = (), qos: int = 0, will: str = "") -> socket.socket:
+    """Return the socket of a new client that has subscribed to the filters."""
+    sock = socket.create_connection(("127.0.0.1", port), _TIMEOUT)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     head = field("MQTT") + bytes((4, 6 if will else 2, 0, 0)) + field(name)
     sock.sendall(packet(0x10, head + (field(will) + field("offline") if will else b"")))
-    if _receive_all(sock, 4)[-1]:
+    if receive_all(sock, 4)[-1]:
         raise ConnectionError("the broker refused a client")
     if filters:
         sock.sendall(
             packet(0x82, b"\0\1" + b"".join(field(topic_filter) + bytes((qos,)) for topic_filter in filters))
         )
-        if _receive_all(sock, 4 + len(filters))[-1] != qos:
+        if receive_all(sock, 4 + len(filters))[-1] != qos:
             raise ConnectionError("the broker refused a subscription")
     return sock
 
 
-def _receive_and_acknowledge(sock: socket.socket, count: int, size: int) -> None:
+def receive_and_acknowledge(sock: socket.socket, count: int, size: int) -> None:
     """Read PUBLISH packets of one size with QoS 1."""
-    data, identifier = b"", size - len(_PAYLOAD) - 2
+    data, identifier = b"", size - len(PAYLOAD) - 2
     while count:
         data += _receive(sock, count * size - len(data))
         whole = len(data) // size
@@ -170,16 +168,16 @@ def measure_load(broker: Broker, load: Load, seconds: float) -> tuple[float, flo
     """Return the broker's CPU seconds per delivery, and deliveries per second."""
     with ExitStack() as stack:
         subscribers = [
-            stack.enter_context(_connect(broker, f"sub{number}", ["bench/#"], load.qos))
+            stack.enter_context(connect(broker.port, f"sub{number}", ["bench/#"], load.qos))
             for number in range(load.subscribers)
         ]
         publishers = [
-            stack.enter_context(_connect(broker, f"pub{number}")) for number in range(load.publishers)
+            stack.enter_context(connect(broker.port, f"pub{number}")) for number in range(load.publishers)
         ]
         identifiers = [(number + 1).to_bytes(2) if load.qos else b"" for number in range(load.burst)]
         bursts = [
             b"".join(
-                packet(0x30 | load.qos << 1, field(f"bench/{number:03}") + identifier + _PAYLOAD)
+                packet(0x30 | load.qos << 1, field(f"bench/{number:03}") + identifier + PAYLOAD)
                 for identifier in identifiers
             )
             for number in range(load.publishers)
@@ -191,11 +189,11 @@ def measure_load(broker: Broker, load: Load, seconds: float) -> tuple[float, flo
                 sock.sendall(burst)
             for sock in subscribers:
                 if load.qos:
-                    _receive_and_acknowledge(sock, count, size)
+                    receive_and_acknowledge(sock, count, size)
                 else:
-                    _receive_all(sock, count * size)
+                    receive_all(sock, count * size)
             for sock in publishers if load.qos else ():
-                _receive_all(sock, 4 * load.burst)
+                receive_all(sock, 4 * load.burst)
 
         exchange()
         broker.wait_idle()
@@ -209,12 +207,14 @@ def measure_load(broker: Broker, load: Load, seconds: float) -> tuple[float, flo
 def measure_connecting(broker: Broker, count: int) -> float:
     """Return the CPU seconds for connecting clients that have a will and three filters each."""
     with ExitStack() as stack:
-        stack.enter_context(_connect(broker, "first", ["first/#"], will="first/state"))
+        stack.enter_context(connect(broker.port, "first", ["first/#"], will="first/state"))
         broker.wait_idle()
         before = broker.cpu_time()
         for number in range(count):
             filters = [f"device/{number}/set", f"device/{number}/config/#", "all/+"]
-            stack.enter_context(_connect(broker, f"device{number}", filters, will=f"device/{number}/state"))
+            stack.enter_context(
+                connect(broker.port, f"device{number}", filters, will=f"device/{number}/state")
+            )
         broker.wait_idle()
         return broker.cpu_time() - before
 

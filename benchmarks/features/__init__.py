@@ -1,1 +1,1 @@
-"""Reads, varied bursts, short jobs, piped lines and history, each next to a counterpart; see `__main__`."""
+"""The CPU time of single features, each next to a counterpart; see `__main__`."""

@@ -1,16 +1,18 @@
-"""Measures the CPU time of reads, varied bursts, short jobs, piped lines and history (Linux only).
+"""Measures the CPU time of single features, each next to a counterpart (Linux only).
 
-    python -m benchmarks.features [CASE ...] [--rounds 3]
+    python -m benchmarks.features [CASE ...] [--rounds 3] [--scale 1] [--name sensors]
 
 Each figure is in microseconds, with all threads and the kernel. The ratio is to the counterpart in the same round, so
-below 1 covey wins. Both are medians. `cases.py` says which processes count. Only covey's nodes encrypt. The
-counterparts are zenoh, pyzmq, mosquitto with its clients, and Python's sqlite3.
+below 1 covey wins. Both are medians. The docstring of each case says which processes count. Only covey's nodes encrypt,
+except behind the HTTP and MQTT gateways. The counterparts are zenoh, pyzmq, mosquitto with its clients, dnsmasq,
+aiohttp, mcap and Python's sqlite3. The case `dns` also needs dnsperf, and `pgm` needs Debian's python3-zmq.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import resource
 import signal
 import sys
 import tempfile
@@ -20,8 +22,8 @@ from statistics import median
 from covey import Secret
 from tests.lan import Lan
 
-from .cases import CASES, MAX_PUBLISHERS, Row
-from .processes import Site
+from .cases import CASES, MAX_PUBLISHERS
+from .processes import Options, Row, Site
 
 
 def _figure(seconds: float) -> str:
@@ -48,6 +50,12 @@ def main() -> None:
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"default: all of {', '.join(CASES)}")
     parser.add_argument("--rounds", type=int, default=3, help="after one that warms up; default: %(default)s")
     parser.add_argument(
+        "--scale", type=float, default=1, help="multiplies the messages, devices and machines; default: 1"
+    )
+    parser.add_argument(
+        "--name", default="sensors", help="names the topics and services of `dns` and later cases"
+    )
+    parser.add_argument(
         "--smoke", action="store_true", help="send little, only to check that the programs run"
     )
     options = parser.parse_args()
@@ -55,13 +63,17 @@ def main() -> None:
         parser.error(f"unknown case: {', '.join(sorted(unknown))}; choose from {', '.join(CASES)}")
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
+    scale = options.scale / 100 if options.smoke else options.scale
+    chosen = Options(options.rounds, scale, options.name, options.smoke)
+    _, file_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (file_limit, file_limit))  # Each MQTT device has a connection.
     os.environ.pop("PYZMQ_BACKEND", None)  # The counterpart and the subscribers must use libzmq.
     print("| case | covey | counterpart | ratio |\n| --- | ---: | ---: | ---: |")
     with Lan(1 + MAX_PUBLISHERS) as lan, tempfile.TemporaryDirectory() as folder:
         Secret.generate().save(secret := f"{folder}/secret")
         os.environ.update(COVEY_SECRET_FILE=secret, COVEY_STATE_DIR=folder)
         for name in options.cases or CASES:
-            with Site(lan.hosts, Path(folder), is_smoke=options.smoke) as site:
+            with Site(lan.hosts, Path(folder), chosen) as site:
                 _print_rows(CASES[name](site), options.rounds)
 
 

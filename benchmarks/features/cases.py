@@ -4,34 +4,18 @@ from __future__ import annotations
 
 import random
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
-from . import programs
-from .processes import Process, Site, cpu_time
+from . import gateways, members, programs, sockets, storage
+from .processes import COVEY, Measure, Process, Row, Site, cpu_time, time_per_item
 
 MAX_PUBLISHERS = 10
-_COVEY = sys.executable, "-m", "covey"
 _LINE = "Jan  4 21:00:00 kitchen app[{}]: request served in 12 ms for /index.html\n"
-_MOSQUITTO_SETTINGS = "listener 1883\nallow_anonymous true\nlog_dest none\nmax_queued_messages 0\nuser root\n"
 _SUBSCRIBING_TIME = 1.0
 """Seconds in which a subscriber's command starts. Neither covey's nor mosquitto's says when it has."""
-
-Measure = Callable[[], float]
-"""Runs a round, and returns its CPU seconds for each message, read or job."""
-
-
-class Row(NamedTuple):
-    """A row of the table."""
-
-    title: str
-    ours: Measure
-    counterpart: str
-    theirs: Measure
 
 
 def reads(site: Site, publisher_count: int) -> list[Row]:
@@ -49,9 +33,7 @@ def reads(site: Site, publisher_count: int) -> list[Row]:
 
         def measure() -> float:
             reader.ask(1)  # The connections may have ended while the counterpart was measured.
-            before = cpu_time(reader, *publishers)
-            reader.ask(count)
-            return (cpu_time(reader, *publishers) - before) / count
+            return time_per_item(reader, count, count, reader, *publishers)
 
         return measure
 
@@ -87,7 +69,7 @@ def bursts(site: Site, subscriber_count: int) -> list[Row]:
 
 def jobs(site: Site) -> list[Row]:
     """A program publishes once, and exits at once or a little later. Its whole process counts."""
-    site.start(0, *_COVEY, "sub", "inbox", stdout=subprocess.DEVNULL)
+    site.start(0, *COVEY, "sub", "inbox", stdout=subprocess.DEVNULL)
     site.python(0, programs.ZENOH_INBOX).line()
     site.settle()
 
@@ -102,9 +84,7 @@ def jobs(site: Site) -> list[Row]:
 
 def lines(site: Site) -> list[Row]:
     """A log file goes from one command to another. Both count, with their start, and so does mosquitto's broker."""
-    (site.folder / "mosquitto.conf").write_text(_MOSQUITTO_SETTINGS)
-    broker = site.start(0, "mosquitto", "-c", "mosquitto.conf")
-    site.hosts[0].shell("until ss -Hltn sport = 1883 | grep -q .; do sleep 0.05; done")
+    broker = site.mosquitto()
 
     def write_log(count: int) -> tuple[Path, int]:
         path = site.folder / f"{count}.log"
@@ -119,7 +99,7 @@ def lines(site: Site) -> list[Row]:
             publisher = site.start(0, *publish, stdin=log)
         return (publisher.finish() + subscriber.finish() + cpu_time(broker) - before) / count
 
-    our_commands = [*_COVEY, "pub", "log", "-", "--wait", "60"], [*_COVEY, "sub", "log", "--count"]
+    our_commands = [*COVEY, "pub", "log", "-", "--wait", "60"], [*COVEY, "sub", "log", "--count"]
     their_commands = ["mosquitto_pub", "-t", "log", "-l"], ["mosquitto_sub", "-t", "log", "-v", "-C"]
     ours = partial(measure, *write_log(site.count(1_000_000)), *our_commands)
     theirs = partial(measure, *write_log(site.count(100_000)), *their_commands)
@@ -130,8 +110,8 @@ def history(site: Site, topic_count: int) -> list[Row]:
     """A keeper serves its 100,000 messages, or those of one topic. Only it counts, next to a bare query of SQLite."""
     count = site.count(100_000)
     topics = min(topic_count, count)
-    keeper = site.start(0, *_COVEY, "keep", "sensors/**", "--store", f"{topic_count}.db")
-    site.python(1, programs.SENSORS, count, topics).finish()
+    keeper = site.start(0, *COVEY, "keep", "sensors/**", "--store", f"{topic_count}.db")
+    site.python(1, programs.SENSORS, count, topics, "sensors").finish()
     reader = site.python(1, programs.HISTORY)
     sqlite = site.python(0, programs.SQLITE_HISTORY, count, topics)
     reader.line()
@@ -164,4 +144,13 @@ CASES: dict[str, Callable[[Site], list[Row]]] = {
     "lines": lines,
     "history-100": partial(history, topic_count=100),
     "history-100k": partial(history, topic_count=100_000),
+    "dns": gateways.dns,
+    "http": gateways.http,
+    "mqtt": gateways.mqtt,
+    "play": storage.play,
+    "retain": storage.retain,
+    "pgm": sockets.pgm,
+    "new-sockets": sockets.new_sockets,
+    "threads": sockets.threads,
+    "members": members.members,
 }

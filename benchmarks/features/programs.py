@@ -46,15 +46,19 @@ while count := int(input()):
     print()
 """
 
-BURSTS = """
+PYZMQ = """
 import sys, time
 
-library, subscribers, *lengths = sys.argv[1:]
-if library == "covey":
+if sys.argv[1] == "covey":
     import covey.pyzmq
     covey.pyzmq.install()
 import zmq
-
+"""
+"""The start of a pyzmq program whose first argument chooses the library."""
+BURSTS = (
+    PYZMQ
+    + """
+subscribers, *lengths = sys.argv[2:]
 publisher = zmq.Context().socket(zmq.XPUB)
 publisher.xpub_verbose = True
 publisher.sndhwm = 0
@@ -70,6 +74,7 @@ while input():
         time.sleep(0.05)
     print()
 """
+)
 SUBSCRIBERS = """
 import sys, zmq
 
@@ -112,14 +117,14 @@ sys.stdin.read()
 SENSORS = """
 import asyncio, sys, covey
 
-async def main(count, topics):
+async def main(count, topics, name):
     async with covey.Node() as node:
-        await node.wait_subscribed("sensors/0")
+        await node.wait_subscribed(f"{name}/0")
         for number in range(count):
             value = {"number": number, "temperature": 21.5, "room": "kitchen"}
-            await node.publish(f"sensors/{number % topics}", value, wait=True)
+            await node.publish(f"{name}/{number % topics}", value, wait=True)
 
-asyncio.run(main(*map(int, sys.argv[1:])))
+asyncio.run(main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]))
 """
 HISTORY = """
 import asyncio, covey
