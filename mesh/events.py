@@ -47,7 +47,7 @@ class Recovered(Value):
 
 
 class Restated(Value):
-    """An agent has changed the details of its machine, which include its maintenance. Kept internal, too."""
+    """A peer has changed its details, which include maintenance and kept tags. Kept internal, too."""
 
     peer: Peer
 

@@ -1,4 +1,7 @@
-"""Follows which agents are in maintenance, and remembers the tags of one that may only be restarting."""
+"""Follows which agents are in maintenance, and remembers the tags of one that may only be restarting.
+
+A caller that starts meanwhile has never met that agent, so the providers beside it state those tags in their details.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +11,13 @@ from typing import get_args
 from uuid import UUID
 
 import msgspec
+from msgspec.structs import replace
 
 from covey.util.timers import EarliestTimer
 from covey.util.values import Value
 
 from ..events import AnyEvent, Entered, Exited, Joined, Restated
-from ..headers import HEADER_HOST
+from ..headers import HEADER_HOST, MAX_DETAILS, MAX_GROUPS
 from ..members.interface import Members
 from ..peer import ExpulsionReason, Peer
 
@@ -26,9 +30,11 @@ _EXPULSIONS = frozenset(get_args(ExpulsionReason))
 
 
 class _Details(Value):
-    """The part of an agent's details for the catalog that concerns calls."""
+    """The part of a node's details that concerns calls."""
 
     maintenance: str = ""
+    kept_tags: tuple[str, ...] = ()
+    """The tags that a provider keeps while its agent restarts."""
 
 
 class Agents:
@@ -50,12 +56,15 @@ class Agents:
         """The reason of each agent that is in maintenance, or was when it exited."""
         self._absent: dict[UUID, tuple[Peer, float]] = {}
         """The agents that have just exited, each with the time at which it is forgotten."""
+        self._kept_tags: dict[UUID, frozenset[str]] = {}
+        """The tags of each provider that states those of its restarting agent."""
         self._timer = EarliestTimer(self._expire)
 
     def start(self) -> None:
         """Learn of the agents that have entered before."""
         for peer in self._members.peers():
             self._read_details(peer)
+            self._read_kept_tags(peer)
 
     def close(self) -> None:
         """Stop the timer."""
@@ -64,6 +73,15 @@ class Agents:
     def absent(self) -> list[Peer]:
         """Return the agents that may be restarting."""
         return [agent for agent, _ in self._absent.values()]
+
+    def absent_in_service(self) -> list[Peer]:
+        """Return the agents that may be restarting, and were not in maintenance."""
+        return [agent for agent in self.absent() if agent.uuid not in self._maintenance]
+
+    def with_kept_tags(self, provider: Peer) -> Peer:
+        """Return a provider whose groups include the tags that it keeps while its agent restarts."""
+        kept = self._kept_tags.get(provider.uuid)
+        return replace(provider, groups=provider.groups | kept) if kept and not provider.relay else provider
 
     def in_maintenance(self) -> list[tuple[Peer, str]]:
         """Return the agents that are in maintenance, even while they restart, each with the reason."""
@@ -83,6 +101,8 @@ class Agents:
 
     def handle_event(self, event: AnyEvent) -> None:
         """Handle an event of any peer."""
+        if isinstance(event, Entered | Exited | Restated):
+            self._read_kept_tags(event.peer)
         if (
             not isinstance(event, Entered | Exited | Joined | Restated)
             or HEADER_HOST not in event.peer.headers
@@ -119,6 +139,16 @@ class Agents:
         if reason != former:
             self._on_change(agent.groups)
 
+    def _read_kept_tags(self, provider: Peer) -> None:
+        is_present = self._members.peer(provider.uuid) is not None
+        details = self._members.details_of(provider.uuid) if is_present else ""
+        kept = frozenset(_decode(details).kept_tags[:MAX_GROUPS])
+        former = self._kept_tags.pop(provider.uuid, frozenset())
+        if kept:
+            self._kept_tags[provider.uuid] = kept
+        if kept != former:
+            self._on_change(kept ^ former)
+
     def _replace_predecessors(self, agent: Peer) -> None:
         """Let a new agent's tags take the place of those that its machine had before."""
         for former, until in list(self._absent.values()):
@@ -133,6 +163,7 @@ class Agents:
     def _remember(self, agent: Peer, until: float) -> None:
         self._absent[agent.uuid] = agent, until
         self._timer.set(until)
+        self._on_change(agent.groups)
 
     def _forget(self, agent: Peer) -> None:
         self._absent.pop(agent.uuid, None)
@@ -152,8 +183,21 @@ def host_of(peer: Peer) -> str:
     return peer.endpoint.rpartition(":")[0]
 
 
+def with_tags_stated(details: str, kept_tags: Collection[str]) -> str:
+    """Return a node's details with the tags that it keeps, if there are any and they fit."""
+    if not kept_tags:
+        return details
+    fields = msgspec.json.decode(details) if details else {}
+    encoded = msgspec.json.encode(fields | {"kept_tags": sorted(kept_tags)})
+    return encoded.decode() if len(encoded) <= MAX_DETAILS else details
+
+
 def _maintenance_in(details: str) -> str:
+    return _decode(details).maintenance[:_MAX_REASON]
+
+
+def _decode(details: str) -> _Details:
     try:
-        return msgspec.json.decode(details, type=_Details).maintenance[:_MAX_REASON]
+        return msgspec.json.decode(details or "{}", type=_Details)
     except msgspec.DecodeError, RecursionError:
-        return ""
+        return _Details()

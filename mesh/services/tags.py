@@ -108,7 +108,7 @@ class TagFilter:
     def _has_tags(self, provider: Peer, tags: Tags) -> bool:
         """Whether a provider has each of the tags, by itself or through the agent of its machine."""
         authority = self._authority
-        if has_own_tags(provider, tags, authority):
+        if has_own_tags(self.agents.with_kept_tags(provider), tags, authority):
             return True
         lacking = lacking_tags(provider, tags, authority)
         if self._has_from_this_node(provider, lacking):
@@ -135,6 +135,13 @@ class TagFilter:
             return True
         return any(HEADER_HOST in peer.headers for peer in self.owners(tags))
 
+    def own_kept_tags(self) -> Tags:
+        """Return the tags that this node keeps while its own agent restarts. It keeps none in maintenance."""
+        if HEADER_HOST in self._members.config.headers:
+            return NO_TAGS
+        agents = [one for one in self.agents.absent_in_service() if not one.relay and self._is_beside(one)]
+        return frozenset(tag for agent in agents for tag in agent.groups)
+
     def owners(self, tags: Tags) -> list[Peer]:
         """Return the peers that have all of the tags by themselves."""
         return [peer for peer in self._members.peers() if has_own_tags(peer, tags, self._authority)]
@@ -147,9 +154,11 @@ class TagFilter:
         config = self._members.config
         if provider.uuid == config.uuid:
             return True  # The provider is this node itself, which offers the service for an MQTT client.
-        if HEADER_HOST not in config.headers or not _can_inherit(provider):
+        return HEADER_HOST in config.headers and _can_inherit(provider) and self._is_beside(provider)
+
+    def _is_beside(self, peer: Peer) -> bool:
+        """Whether a peer runs on this node's machine, and with certificates also uses its key."""
+        if self._authority is not None and peer.public_key != self._authority.keys.public_bytes:
             return False
-        if self._authority is not None and provider.public_key != self._authority.keys.public_bytes:
-            return False
-        scheme, _, address = provider.endpoint.partition("://")
+        scheme, _, address = peer.endpoint.partition("://")
         return scheme == "tcp" and is_local_address(without_port(address))

@@ -323,6 +323,36 @@ async def test_a_provider_keeps_its_tags_while_its_agent_restarts(world, end):
         await ask(caller, "call", "cpu")
 
 
+@pytest.mark.parametrize("way", [*WAYS, "call_all"])
+@pytest.mark.parametrize("offers_port", [False, True])
+@simulated
+async def test_a_caller_that_starts_while_an_agent_restarts_learns_its_tags(world, way, offers_port):
+    farm = Farm(world)
+    hosts = [world.host(name, farm.lan) for name in ("working", "serviced")]
+    worker, _ = [await farm.bench(host.name, "small", host=host) for host in hosts]
+    await farm.bench("elsewhere", "small")
+    if offers_port:
+        await worker.enter(worker.call(worker.node.offer, "web", 8080, check="none"))
+    agents = [
+        await start_agent(farm, hosts[0], "gpu"),
+        await start_agent(farm, hosts[1], "gpu", maintenance="driver update"),
+    ]
+    await asyncio.sleep(1)
+    for agent in agents:
+        await agent.exit()
+    caller = await farm.node("caller")
+    tags = ["gpu", "small"]
+    if way == "call_all":
+        assert await answering(caller, tags) == {"working"}
+    else:
+        assert set(await asyncio.gather(*(ask(caller, way, tags, 1) for _ in range(4)))) == {"working"}
+    if offers_port:
+        assert len(await caller.run(caller.node.find("web"))) == 1
+    await asyncio.sleep(65)
+    with pytest.raises(covey.NoService):
+        await ask(caller, "call", tags)
+
+
 @simulated
 async def test_a_rolling_update_loses_no_job_and_sends_none_to_a_machine_in_maintenance(world):
     farm = Farm(world)
