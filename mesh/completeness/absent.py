@@ -80,7 +80,8 @@ class Absent:
         """Return the needed members that are unreached, busy or lost.
 
         Args:
-            since: when the operation has begun. A member that was killed counts only if it has died since then.
+            since: when the operation has begun. A member that was killed while it ran counts only if it has died since
+                then.
         """
         return [member for member in self._table.members() if need(member) and self._counts(member, since)]
 
@@ -93,7 +94,7 @@ class Absent:
             case State.BUSY:
                 return True
             case State.LOST:
-                return member.may_run or member.found_at >= since
+                return member.may_run or member.was_busy or member.found_at >= since
 
     def busy(self, need: Need) -> Sequence[AbsentMember]:
         """Like `list`, but return only the busy members."""

@@ -85,7 +85,7 @@ class AbsentTable:
         lost = self.put(member.description, State.LOST, MEMORY)
         lost.heard_at = member.heard_at
         lost.may_run = member.may_run
-        lost.was_busy = member.is_certain or member.is_evasive
+        lost.was_busy = member.is_certain
         return lost
 
     def note_overdue(self, uuid: UUID, at: float) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
+from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -131,18 +132,14 @@ class MembersForTopics:
         need = _holding(pattern)
         return bool(self._absent.list(need) or self._absent.count_listed(need))
 
-    def lost_keepers(
-        self, pattern: str, answered: Collection[str], *, since: float, only_awaited: bool = False
-    ) -> list[str]:
+    def lost_keepers(self, pattern: str, answered: Collection[str], *, since: float = inf) -> list[str]:
         """Return the names of the keepers of a pattern that may only be cut off, or have died since a loop time.
 
         Args:
             answered: the patterns of the keepers that have answered, and so replace a lost one.
-            only_awaited: whether to omit one that was killed while it ran. It may have died before that time, and only
-                have been noticed since.
         """
         lost = self._absent.list(lambda one: one.is_lost and one.may_store(pattern, answered), since=since)
-        return [member.name for member in lost if member.may_run or member.was_busy or not only_awaited]
+        return [member.name for member in lost]
 
     def warn_of_absent_holders(self, pattern: str) -> None:
         """Log, once for each, the members and servers whose values a read has done without."""

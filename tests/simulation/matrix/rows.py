@@ -109,6 +109,13 @@ async def upload_with_timeout(cell, node):
     return cell.have_all_received
 
 
+@row(roles.subscriber, who=("needed",), states=(*BUSY_STATES, "cable"), meetings=("met",), begins_state=True)
+async def upload_with_sigterm(cell, node):
+    await _begin_upload(cell, node)
+    await node.__aexit__(SystemExit, SystemExit(143), None)
+    return cell.have_all_received
+
+
 async def _begin_upload(cell, node):
     await node.wait_subscribed("jobs/done")
     cell.begin_state()
@@ -154,6 +161,12 @@ async def whisper(cell, node):
     return cell.have_all_received
 
 
+@row(roles.listener, who=("needed",), states=BUSY_STATES)
+async def whisper_to_dying(cell, node):
+    cell.kill_worker_after(5)
+    return await whisper(cell, node)
+
+
 @row(roles.listener, is_for_all=True)
 async def shout(cell, node):
     await node.wait_settled()
@@ -167,6 +180,12 @@ async def shout(cell, node):
 @row(roles.provider)
 async def call(cell, node):
     return await node.call("echo", 4) == 4
+
+
+@row(roles.provider, who=("needed",), states=BUSY_STATES)
+async def call_to_dying(cell, node):
+    cell.kill_worker_after(5)
+    return await call(cell, node)
 
 
 @row(roles.provider)
@@ -274,6 +293,12 @@ async def current_stored(cell, node):
 
 @row(roles.keeper, states=("well", "cable"), meetings=("new",), start=6.0)
 async def current_lost(cell, node):
+    return await current_stored(cell, node)
+
+
+@row(roles.keeper, who=("needed",), states=BUSY_STATES)
+async def current_of_dying(cell, node):
+    cell.kill_worker_after(3)
     return await current_stored(cell, node)
 
 

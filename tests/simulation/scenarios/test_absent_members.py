@@ -10,6 +10,8 @@ from covey.tools.commands import pub
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
 from tests.simulation.commands import run_command
+from tests.simulation.matrix.cells import Key
+from tests.simulation.matrix.grades import Grade, grade
 
 pytestmark = pytest.mark.integration
 
@@ -87,6 +89,11 @@ async def test_a_hung_keeper_that_is_killed_during_a_read_fails_it(world, tmp_pa
     keeper.kill()
     with pytest.raises(covey.IncompleteResult, match="'keeper'"):
         await read
+
+
+@pytest.mark.parametrize("row", ["call_to_dying", "whisper_to_dying"])
+def test_a_busy_member_that_is_killed_is_named_in_the_error(row):
+    assert grade(Key(row, "needed", "block", "new", "two", "secret")) is Grade.NAMED
 
 
 @pytest.mark.parametrize(("delay", "has_twin", "status"), [(2, True, 1), (10, True, 0), (10, False, 1)])
