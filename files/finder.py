@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.mesh.headers import HEADER_HOST
-from covey.mesh.internal import agents_in_maintenance, recipients_of, unheard_providers
+from covey.mesh.internal import absent_providers, agents_in_maintenance, recipients_of
 
 from .calls import machine_name, without_command
 from .roster import Machine, Roster
@@ -46,7 +46,7 @@ class Finder:
 
     async def add_unheard(self, roster: Roster) -> None:
         """Wait for discovery, and add the receivers that are busy, or that only other members reach."""
-        unheard = await unheard_providers(self._node, self.service, self._tags)
+        unheard = await absent_providers(self._node, self.service, self._tags)
         self.update(roster)
         for uuid, name in unheard.items():
             roster.add_unheard(uuid, Machine(without_command(name), "", [name]))

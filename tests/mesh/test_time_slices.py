@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 import covey
-from covey.mesh.services.fan_out import Answers, Unheard
+from covey.mesh.services.fan_out import AbsentProvider, Answers
 from covey.util import time_slices
 from tests.waiting import until
 
@@ -94,7 +94,7 @@ async def job_results(node, other, work):
 
 async def answers(node, other, work):
     async def choose():
-        return [Unheard("provider")] * (COUNT + 1)
+        return [AbsentProvider("provider")] * (COUNT + 1)
 
     async with Answers(None, choose, None, str) as results:
         await anext(results)

@@ -8,7 +8,7 @@ import covey
 from covey.mesh.completeness.informant import Informant
 from covey.mesh.completeness.provider_queries import ProviderQueries
 from covey.mesh.headers import HEADER_HOST
-from covey.mesh.internal import unheard_providers
+from covey.mesh.internal import absent_providers
 from covey.tools.commands import call
 from covey.tools.nodes import incomplete_text
 from tests.mesh.key_helpers import CertificateAuthority, Pins
@@ -87,7 +87,7 @@ async def test_a_transfer_expects_a_stopped_provider_that_members_only_describe(
     monkeypatch.setattr(ProviderQueries, "_handle_query", lambda *_: None)
     sender = await mesh.add()
     for service, expected in (("reload", ["m3"]), ("other", [])):
-        names = await sender.run(unheard_providers(sender.node, service, ()))
+        names = await sender.run(absent_providers(sender.node, service, ()))
         assert list(names.values()) == expected
 
 
