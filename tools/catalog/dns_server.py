@@ -29,7 +29,8 @@ from covey.util import timers
 from covey.util.logs import get_logger
 from covey.util.unexpected import contained, keep_running, stop_task
 
-from .dns_zone import MAX_QUERY, Zone
+from .dns_query import MAX_QUERY
+from .dns_zone import Zone
 
 _log = get_logger(__name__)
 QUERY_TIMEOUT = 10.0

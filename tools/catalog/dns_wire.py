@@ -8,16 +8,16 @@ from functools import lru_cache
 from struct import Struct
 
 import dns.flags
-import dns.message
 from dns import rcode, rdataclass, rdatatype
 
 from covey.util.values import Value
+
+from .dns_query import HEADER_SIZE, Query
 
 TTL = 1
 """Seconds for which resolvers may cache positive and negative answers."""
 MAX_DATAGRAM = 8192
 """Maximum bytes in a UDP response; HAProxy asks for this much at most."""
-HEADER_SIZE = 12
 _MIN_DATAGRAM = 512
 _MAX_MESSAGE = 65535
 _HEADER = Struct("!6H")
@@ -87,28 +87,23 @@ def _address_record(address: str) -> bytes:
     return record(b"", address_kind(address), address_data(address))
 
 
-def render(
-    query: dns.message.Message, result: Result, rotation: int, authority: bytes, *, is_datagram: bool
-) -> bytes:
+def render(query: Query, result: Result, rotation: int, authority: bytes, *, is_datagram: bool) -> bytes:
     """Return a response with as many records as fit, because HAProxy does not retry over TCP.
 
     Args:
         rotation: the index of the record that comes first.
         authority: a record for the authority section, or nothing.
     """
-    question = b""
+    form = query.form
     options = b""
-    if len(query.question) == 1:
-        asked = query.question[0]
-        question = (asked.name.to_wire() or b"") + asked.rdtype.to_bytes(2) + asked.rdclass.to_bytes(2)
-    if query.edns >= 0:
+    if form.has_edns:
         # The upper bits of the code are followed by the flags, of which DO is copied (RFC 3225).
         upper_code = result.code >> 4
-        extension = (upper_code << 24) | (query.ednsflags & dns.flags.DO.value)
+        extension = (upper_code << 24) | (form.edns_flags & dns.flags.DO.value)
         options = b"\0" + _RECORD.pack(rdatatype.OPT, MAX_DATAGRAM, extension, 0)
-    limit = min(max(query.payload, _MIN_DATAGRAM), MAX_DATAGRAM) if is_datagram else _MAX_MESSAGE
+    limit = min(max(form.max_response, _MIN_DATAGRAM), MAX_DATAGRAM) if is_datagram else _MAX_MESSAGE
     limit -= len(options)
-    message = bytearray(HEADER_SIZE) + question
+    message = bytearray(HEADER_SIZE) + query.question
     offsets = _append_answers(message, result, rotation, limit)
     if len(message) + len(authority) > limit:
         authority = b""
@@ -117,13 +112,13 @@ def render(
     additional = _append_targets(message, result, offsets, limit) if is_whole and result.targets else 0
     if options:
         additional += 1
-    copied_flags = int(query.flags) & (_OPCODE | dns.flags.RD.value)
+    copied_flags = form.flags & (_OPCODE | dns.flags.RD.value)
     flags = dns.flags.QR.value | copied_flags | (result.code & _RCODE)
     if result.code in (rcode.NOERROR, rcode.NXDOMAIN):
         flags |= dns.flags.AA.value
         if not is_whole:
             flags |= dns.flags.TC.value
-    questions = 1 if question else 0
+    questions = 1 if query.question else 0
     authorities = 1 if authority else 0
     _HEADER.pack_into(message, 0, query.id, flags, questions, len(offsets), authorities, additional)
     return bytes(message + options)

@@ -13,12 +13,9 @@ from collections.abc import Callable, Sequence
 from struct import pack
 
 import dns.exception
-import dns.flags
-import dns.message
 import dns.name
-import dns.opcode
 import dns.reversename
-from dns import rcode, rdataclass, rdatatype
+from dns import rcode, rdatatype
 
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.choice import CHECKING
@@ -30,13 +27,12 @@ from covey.util.logs import get_logger
 from covey.util.values import Value
 
 from . import dns_wire
+from .dns_query import HEADER_SIZE, Query, parse, without_cookie
 from .dns_views import View, Views
-from .dns_wire import HEADER_SIZE, TTL, Result, address_data, address_kind, address_label, name_data
+from .dns_wire import TTL, Result, address_data, address_kind, address_label, name_data
 from .domain import SELF
 
 _log = get_logger(__name__)
-MAX_QUERY = 1024
-"""Maximum bytes in a query. A real one has a single name of at most 255 bytes, and parsing is the costly step."""
 MAX_CACHE = 4 << 20
 """Maximum bytes in cached responses. Any client can ask for ever new names."""
 _ENTRY_SIZE = 1024
@@ -49,9 +45,6 @@ _SHADOWED = (
     "the machine %s hides the port of that name in DNS, so %s does not lead to the port on %s;"
     " rename the machine or the offer, or use SRV records"
 )
-_COOKIE = b"\x00\x0c\x00\x0a\x00\x08"
-"""The start of an EDNS record's data if it has only a client cookie of 8 bytes (RFC 7873)."""
-_TRANSFERS = (rdatatype.AXFR, rdatatype.IXFR)
 _PROTOCOLS = ("_tcp", "_udp")
 
 _Key = tuple[bytes, bool, View | None]
@@ -60,7 +53,7 @@ _Key = tuple[bytes, bool, View | None]
 class _Question(Value):
     """The question of a query."""
 
-    name: dns.name.Name
+    name: tuple[bytes, ...]
     kind: int
     labels: tuple[str, ...] | None
     """The labels below the domain in lower case; None for a name outside it."""
@@ -93,7 +86,7 @@ class Zone:
     def __init__(self, catalog: Catalog, domain: str) -> None:
         self.domain = domain
         self._catalog = catalog
-        self._origin = dns.name.from_text(domain)
+        self._origin = dns.name.from_text(domain).canonicalize().labels[:-1]
         self._soa = name_data(f"{SELF}.{domain}") + name_data(f"hostmaster.{domain}")
         self._soa += pack("!5I", 1, 60, 60, 60, TTL)  # serial, refresh, retry, expire, minimum
         self._denial = dns_wire.record(name_data(domain), rdatatype.SOA, self._soa)
@@ -115,9 +108,7 @@ class Zone:
             admit: decides whether a message without a cached response is parsed.
         """
         view = None if source == "127.0.0.1" else self._view_of(source)
-        # dig and BIND send a random cookie, which has no effect on the response.
-        has_cookie = wire[-14:-8] == _COOKIE
-        without_id = wire[2:-8] + bytes(8) if has_cookie else wire[2:]
+        without_id = without_cookie(wire[2:])
         key = (without_id, is_datagram, view)
         name = b""
         if (entry := self._cache.get(key)) is None:
@@ -153,9 +144,9 @@ class Zone:
     def _build(self, wire: bytes, key: _Key, entry: _CacheEntry | None) -> bytes | None:
         """Parse a query, and return and cache its response."""
         _, is_datagram, view = key
-        if (query := _parse(wire)) is None:
+        if (query := parse(wire)) is None:
             return None
-        if (code := _refusal(query)) is not None:
+        if (code := query.form.refusal) is not None:
             return dns_wire.render(query, Result(code), 0, b"", is_datagram=is_datagram)
         if entry is None:
             question = self._question(query, view)
@@ -187,13 +178,13 @@ class Zone:
         self._cache[key] = entry
         self._cache_size += size
 
-    def _question(self, query: dns.message.Message, view: View | None) -> _Question:
-        name = query.question[0].name
-        kind = query.question[0].rdtype
-        if not name.is_subdomain(self._origin):
-            return _Question(name, kind, None, view)
-        labels = name.labels[: -len(self._origin.labels)]
-        return _Question(name, kind, tuple(label.decode(errors="replace").lower() for label in labels), view)
+    def _question(self, query: Query, view: View | None) -> _Question:
+        name = tuple([label.lower() for label in query.labels])
+        depth = len(name) - len(self._origin)
+        if name[depth:] != self._origin:
+            return _Question(name, query.form.kind, None, view)
+        labels = tuple([label.decode(errors="replace").lower() for label in name[:depth]])
+        return _Question(name, query.form.kind, labels, view)
 
     # -- from questions to records
 
@@ -240,6 +231,8 @@ class Zone:
                 return self._ports(name[1:]) if name.startswith("_") else []
             case (label, name):
                 candidates = self._catalog.index.named("") if name == "tag" else self._ports(name)
+                if not candidates:
+                    return []
                 tag = self._tag_named(label, {tag for candidate in candidates for tag in candidate.tags})
                 return [candidate for candidate in candidates if tag in candidate.tags]
         return []
@@ -286,7 +279,7 @@ class Zone:
 
     def _reverse(self, question: _Question) -> Result:
         try:
-            address = host_address(dns.reversename.to_address(question.name))
+            address = host_address(dns.reversename.to_address(dns.name.Name((*question.name, b""))))
         except dns.exception.DNSException, ValueError:
             return Result(rcode.REFUSED)
         machines = self._catalog.index.named("")
@@ -307,29 +300,6 @@ class Zone:
 def _with_name(message: bytes, name: bytes) -> bytes:
     """Replace the name in a message without its id by another spelling."""
     return message[: HEADER_SIZE - 2] + name + message[HEADER_SIZE - 2 + len(name) :]
-
-
-def _parse(wire: bytes) -> dns.message.Message | None:
-    """Return a query; None for anything else, because answering a response could start a loop."""
-    if len(wire) > MAX_QUERY:
-        return None
-    try:
-        query = dns.message.from_wire(wire)
-    except Exception:  # Besides its own errors, dnspython raises several built-in ones.
-        return None
-    return None if query.flags & dns.flags.QR else query
-
-
-def _refusal(query: dns.message.Message) -> rcode.Rcode | None:
-    """Return the error code for a query that this server does not support."""
-    if query.opcode() != dns.opcode.QUERY:
-        return rcode.NOTIMP
-    if query.edns > 0:
-        return rcode.BADVERS
-    if len(query.question) != 1:
-        return rcode.FORMERR
-    question = query.question[0]
-    return rcode.REFUSED if question.rdclass != rdataclass.IN or question.rdtype in _TRANSFERS else None
 
 
 def _addresses(choices: Sequence[Sequence[str]], kind: int) -> Result:

@@ -101,8 +101,8 @@ def test_a_new_agent_denies_nothing():
 
 
 def test_only_responses_that_changed_are_built_again(monkeypatch):
-    catalog, built, parse = FakeCatalog(*INSTANCES), [], dns_zone._parse
-    monkeypatch.setattr(dns_zone, "_parse", lambda wire: built.append(wire) or parse(wire))
+    catalog, built, parse = FakeCatalog(*INSTANCES), [], dns_zone.parse
+    monkeypatch.setattr(dns_zone, "parse", lambda wire: built.append(wire) or parse(wire))
     zone = Zone(catalog, "lab.internal")
     for number, name in enumerate(("db", "DB", "dB")):
         cookie = dns.edns.GenericOption(dns.edns.COOKIE, bytes([number]) * 8)
