@@ -36,8 +36,12 @@ A second table has one figure for each of these cases. They have their own sizes
     slow-source   a new machine gets 40 MB next to a complete one that can send 10 Mbit/s, and then alone
     slow-uplinks  three machines that can receive 100 Mbit/s and send 10 get 60 MB from a sender with 1 Gbit/s
     many-changed  100,000 small files have changed: the receiver's CPU time while it renames them, and in all
+    exclude       6,000 files lie next to 60,000 that 100 patterns exclude: the sender's CPU time, and that without them
+    keep          ten machines appear next to a sender with `--keep` and 60 MB: the time, and its CPU time at rest
+    bwlimit       600 MB go to one machine at half of 1 Gbit/s: the rate, and the sender's CPU time
 
-The first two and the last use `--disk`, because covey remembers no hashes for files in memory.
+`large-again`, `many-again` and `many-changed` use `--disk`, because covey remembers no hashes for files in memory. The
+last three cases are for covey alone. `--scale` multiplies the bytes and the files of all cases in this table.
 """
 
 from __future__ import annotations
@@ -45,6 +49,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
+import math
 import os
 import random
 import shutil
@@ -76,7 +81,7 @@ CASES = (
     "changed",
     "unchanged",
 )
-_FOLDER_CASES = ("small-files", "changed", "unchanged", "many-again", "many-changed")
+_FOLDER_CASES = ("small-files", "changed", "unchanged", "many-again", "many-changed", "exclude")
 _FAULT_CASES = ("slow", "stopped", "killed", "late")
 _NAME = "data"
 _FIRST_DATA = 200_000
@@ -88,6 +93,8 @@ _REAPING_TIME = 0.2
 _AGING_TIME = 3.5
 """Seconds after which covey trusts the times of a file."""
 _SLOW_UPLINK = 10
+_PATTERNS = 100
+_REST_TIME = 3.0
 _UFTP_OPTIONS = ("-I", "eth0", "-B", str(4 << 20), "-x", "0")
 _UFTP_RATES = (0.95, 0.6)
 _HEADINGS = (
@@ -307,9 +314,8 @@ class _Run:
         self._observer = _spawn(self._sender, ["sleep", "infinity"], self._root / "observer.log", stack)
         self.source = self._root / _NAME
         _write_source(self.source, setup)
-        self._pids = [
-            self._start_receiver(number) for number in range(setup.receivers - (setup.case == "late"))
-        ]
+        waiting = {"late": setup.receivers - 1, "keep": 1}.get(setup.case, setup.receivers)
+        self._pids = [self._start_receiver(number) for number in range(waiting)]
         logs = [self._root / f"{number}.log" for number in range(len(self._pids))]
         blocking_until(lambda: all(map(program.is_ready, logs)), timeout=120)
         time.sleep(_SETTLE_TIME)
@@ -329,7 +335,31 @@ class _Run:
     def remove_first_copy(self) -> None:
         """Make the first receiver a new machine."""
         shutil.rmtree(self._root / "0" / ".covey" / _NAME, ignore_errors=True)
-        (self._root / "0" / _NAME).unlink()
+        copy = self._root / "0" / _NAME
+        if copy.is_dir():
+            shutil.rmtree(copy)
+        else:
+            copy.unlink()
+
+    def keep_sending(self) -> tuple[float, float]:
+        """Start the other receivers once the first has a copy from `covey send --keep`.
+
+        Returns:
+            The seconds until all have theirs, and the sender's CPU seconds per second afterwards.
+        """
+        copies = [self._root / str(number) / _NAME for number in range(self._setup.receivers)]
+        command = Covey(["--keep"]).sender(self.source, self._hosts)
+        pid = _spawn(self._sender, command, self._root / "sender.log", self._stack)
+        blocking_until(copies[0].exists, timeout=120, interval=0.02)
+        began = time.monotonic()
+        for number in range(1, len(copies)):
+            self._start_receiver(number)
+        blocking_until(lambda: all(copy.exists() for copy in copies), timeout=120, interval=0.02)
+        seconds = time.monotonic() - began
+        time.sleep(_REST_TIME)
+        before = _cpu_time(pid)
+        time.sleep(_REST_TIME)
+        return seconds, (_cpu_time(pid) - before) / _REST_TIME
 
     def send(self, program: Program | None = None) -> Result:
         """Send the source, and check the copies. Raises TimeoutError if a receiver without a fault lacks it."""
@@ -387,10 +417,8 @@ class _Run:
             _bytes_read(healthy[0]) - read_before,
             max(renaming, default=0.0) - min(renaming, default=0.0),
         )
-        if any(
-            subprocess.run(["diff", "-rq", self.source, copy], capture_output=True).returncode
-            for copy in copies
-        ):
+        compare = "diff", "-rq", "--exclude=*.tmp*", self.source
+        if any(subprocess.run([*compare, copy], capture_output=True).returncode for copy in copies):
             raise TimeoutError("a copy differs from the source")
         return result
 
@@ -502,6 +530,27 @@ def _many_changed(run: _Run, setup: Setup, program: Program) -> str:
     return f"{renames}{result.receiver_cpu:.1f} s in all"
 
 
+def _exclude(run: _Run, setup: Setup, _program: Program) -> str:
+    plain = run.send()
+    run.remove_first_copy()
+    for number in range(10 * setup.files):
+        (run.source / str(number // 500) / f"{number}.tmp{number % _PATTERNS}").touch()
+    excluding = run.send(Covey([f"--exclude=*.tmp{number}" for number in range(_PATTERNS)]))
+    return f"{excluding.sender_cpu:.1f} s, and {plain.sender_cpu:.1f} s without the excluded files"
+
+
+def _keep(run: _Run, _setup: Setup, _program: Program) -> str:
+    seconds, at_rest = run.keep_sending()
+    return f"{seconds:.1f} s with their start; then {1000 * at_rest:.1f} ms/s"
+
+
+def _bwlimit(run: _Run, setup: Setup, _program: Program) -> str:
+    limit = setup.megabits // 2
+    result = run.send(Covey([f"--bwlimit={limit}Mbit"]))
+    rate = 8 * setup.megabytes / result.sending_seconds
+    return f"{rate:.0f} of {limit} Mbit/s; {1000 * result.sender_cpu / setup.megabytes:.1f} s/GB"
+
+
 class _Comparison(NamedTuple):
     """A case of the second table."""
 
@@ -511,6 +560,7 @@ class _Comparison(NamedTuple):
     megabytes: int
     files: int = 0
     needs_disk: bool = False
+    programs: tuple[str, ...] = ("covey", "rsync")
 
 
 COMPARISONS = {
@@ -519,11 +569,15 @@ COMPARISONS = {
     "slow-source": _Comparison(_slow_source, 2, 100, 40),
     "slow-uplinks": _Comparison(_slow_uplinks, 3, 100, 60),
     "many-changed": _Comparison(_many_changed, 1, 1000, 100, 100_000, needs_disk=True),
+    "exclude": _Comparison(_exclude, 1, 1000, 60, 6000, programs=("covey",)),
+    "keep": _Comparison(_keep, 11, 1000, 60, programs=("covey",)),
+    "bwlimit": _Comparison(_bwlimit, 1, 1000, 600, programs=("covey",)),
 }
 
 
 def _figure(case: str, name: str, arguments: argparse.Namespace) -> str:
-    figure, receivers, megabits, megabytes, files, needs_disk = COMPARISONS[case]
+    figure, receivers, megabits, megabytes, files, needs_disk, _ = COMPARISONS[case]
+    megabytes, files = (math.ceil(size * arguments.scale) for size in (megabytes, files))
     setup = Setup(
         case, receivers, megabits, megabytes, files, arguments.disk if needs_disk else arguments.folder
     )
@@ -549,7 +603,7 @@ def _print_tables(arguments: argparse.Namespace) -> None:
         _print_row(["case", "program", "result"])
         _print_row(["---"] * 3)
         for case, name in itertools.product(cases, arguments.programs):
-            if name != "uftp":
+            if name in COMPARISONS[case].programs:
                 _print_row([case, name, _figure(case, name, arguments)])
 
 
@@ -573,6 +627,7 @@ def main() -> None:
         "--megabytes", type=int, default=60, help=f"the size of the file or folder; {default}"
     )
     parser.add_argument("--files", type=int, default=6000, help=f"the files in a folder; {default}")
+    parser.add_argument("--scale", type=float, default=1, help=f"for the second table; {default}")
     parser.add_argument("--folder", default="/dev/shm", help=f"where all copies are stored; {default}")
     parser.add_argument("--disk", default="/var/tmp", help=f"the same for cases that need a disk; {default}")
     arguments = parser.parse_args()

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.repetition
+
 
 def table_of(benchmark, *arguments):
     """Run a benchmark, and return the cells of the table that it prints."""
@@ -89,6 +91,27 @@ def test_the_benchmark_of_features_runs_every_counterpart() -> None:
     rows = table_of("features", *cases, "--smoke", "--rounds=1")[2:]
     counterparts = [row[2].partition(":")[0] for row in rows]
     assert counterparts == ["zenoh", "libzmq", "zenoh", "zenoh", "mosquitto", "sqlite3", "sqlite3"]
+
+
+@pytest.mark.slow
+@pytest.mark.lan
+@pytest.mark.interop
+@pytest.mark.needs("zmq")
+@pytest.mark.needs("mcap")
+@pytest.mark.needs("paho")
+@pytest.mark.parametrize(
+    ("cases", "counterparts"),
+    [
+        ("dns http mqtt", ["dnsmasq", *["aiohttp"] * 2, *["mosquitto"] * 3]),
+        ("play retain", ["mcap", *["mosquitto"] * 2]),
+        ("pgm new-sockets threads", ["libzmq"] * 4),
+        ("members", ["2 machines"] * 6),
+    ],
+    ids=["gateways", "storage", "sockets", "members"],
+)
+def test_the_benchmark_of_features_takes_other_names(cases, counterparts) -> None:
+    rows = table_of("features", *cases.split(), "--smoke", "--rounds=1", "--name=probes")[2:]
+    assert [row[2].partition(":")[0] for row in rows] == counterparts
 
 
 @pytest.mark.slow
@@ -177,6 +200,14 @@ def test_the_file_benchmark_runs_every_program():
     assert [row[2] for row in rows] == ["covey", "uftp", "rsync"] * 2
     assert all(float(row[5]) > 1 for row in rows[:3])
     assert float(rows[3][5]) < 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.lan
+def test_the_file_benchmark_times_the_options_of_send():
+    cases = ["exclude", "keep", "bwlimit"]
+    rows = table_of("send", "--cases", *cases, "--programs=covey", "--scale=0.02")[2:]
+    assert [row[0] for row in rows if " s" in row[2]] == cases
 
 
 @pytest.mark.slow

@@ -23,7 +23,6 @@ asyncio.run(main())
 _MCAP_READER = """
 from mcap.reader import make_reader
 
-print()
 while path := input():
     with open(path, "rb") as file:
         print(sum(1 for _ in make_reader(file).iter_messages()))
@@ -65,16 +64,15 @@ while width := int(input()):
 def play(site: Site) -> list[Row]:
     """A recording is played at full speed to one subscriber. The player counts, with its start; mcap only reads."""
     name = site.options.name
-    count = site.count(100_000)
     path = site.folder / "run.mcap"
     path.unlink(missing_ok=True)
     recorder = site.start(0, *COVEY, "record", f"{name}/**", "-o", path, stdout=subprocess.DEVNULL)
-    site.python(1, programs.SENSORS, count, _TOPICS, name).finish()
+    site.python(1, programs.SENSORS, site.count(100_000), _TOPICS, name).finish()
     recorder.send_signal(signal.SIGTERM)
     recorder.finish()
     site.python(0, _LISTENER, f"{name}/**", prefix=("env", "COVEY_MESH=playback")).line()
     reader = site.python(0, _MCAP_READER)
-    reader.line()
+    count = int(reader.ask(path))
 
     def measure() -> float:
         player = site.start(0, *COVEY, "play", path, "--rate", 1e6, "--wait", 60, stdout=subprocess.DEVNULL)

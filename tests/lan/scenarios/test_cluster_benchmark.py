@@ -12,7 +12,7 @@ import pytest
 from tests.discovery.counterparts import need
 from tests.lan.host import environment
 
-pytestmark = [pytest.mark.lan, pytest.mark.slow]
+pytestmark = [pytest.mark.lan, pytest.mark.slow, pytest.mark.repetition]
 
 
 def run(arguments: str) -> dict[str, dict[str, float | None]]:
