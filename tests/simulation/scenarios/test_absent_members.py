@@ -153,3 +153,41 @@ async def test_with_an_authority_a_stand_in_answers_only_a_valid_certificate(wor
     token = answering.roll_calls.token_in(call, answering.advertisement)
     answer = monitor.call(answering.roll_calls.answer, token, answering.advertisement, 1.0)
     assert (answer is not None) == is_valid
+
+
+@pytest.mark.parametrize("send", ["shout", "whisper"])
+@pytest.mark.parametrize("block", [0, 1.5])
+@simulated
+async def test_the_wait_of_a_new_node_reorders_no_tasks_that_each_send_a_message(world, send, block):
+    lan = world.link()
+    worker = await world.host("worker", lan).start_node("crew")
+    await worker.run(worker.node.join("crew"))
+    events = worker.call(worker.node.events)
+    await asyncio.sleep(10)
+    worker.block(block)
+    job = await world.host("job", lan).start_node()
+    for number in range(100):
+        job.run(getattr(job.node, send)("crew", bytes([number])))
+        await asyncio.sleep(0.02)
+
+    async def read():
+        messages = (event async for event in events if isinstance(event, covey.Shout | covey.Whisper))
+        return [(await anext(messages)).data[0] for _ in range(100)]
+
+    assert await worker.run(read()) == [*range(100)]
+
+
+@pytest.mark.parametrize("age", [0, 10])
+@simulated
+async def test_whispers_to_a_wrong_name_do_not_add_up_their_waits(world, age):
+    lan = world.link()
+    await world.host("worker", lan).start_node()
+    await asyncio.sleep(10)
+    job = await world.host("job", lan).start_node()
+    await asyncio.sleep(age)
+    began = world.now
+    whispers = [job.run(job.node.whisper("nobody", b"")) for _ in range(50)]
+    assert {type(error) for error in await asyncio.gather(*whispers, return_exceptions=True)} == {
+        covey.NoRoute
+    }
+    assert world.now - began < 3
