@@ -157,6 +157,7 @@ class Plan:
             yield incomplete
         password = f"covey mqtt password NAME{mesh_argument(self._options.mesh)}"
         yield f"calls that are running fail, and MQTT and HTTP clients need new passwords: {password}"
+        yield "mesh:// sockets reconnect, and may lose messages meanwhile"
         yield "programs with a copy of the secret, as by LoadCredential=, need the new file and a restart"
         yield "if a removed machine knew the token of a status page, delete that token's file"
 

@@ -87,6 +87,7 @@ async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     assert await office.may_call(cellar)
     removal = await office.run("remove", "laptop", "--json")
     assert removal.status == 0, removal.errors
+    assert "mesh:// sockets reconnect" in removal.errors
     assert [member["name"] for member in json.loads(removal.output)["still_admitted_by"]] == ["spare"]
 
     refused = await spare.invite(cellar, "--replace")
