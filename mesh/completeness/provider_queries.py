@@ -17,7 +17,9 @@ from uuid import UUID
 
 from covey.discovery.announce.census import fingerprint
 from covey.discovery.announce.wire import KIND_PROVIDER_ANSWER, KIND_PROVIDER_QUERY, Notice
+from covey.endpoint import without_port
 from covey.errors import ProtocolError
+from covey.system.interface_lookup import is_local_address
 from covey.util import timeouts
 from covey.util.timers import wait_event
 
@@ -141,25 +143,31 @@ class ProviderQueries:
         if trust is not None and trust.members_digest:
             # With pinned keys, the peer may distrust the asker, so reveal only whether the peer is silent.
             return Listing(Standing.LISTED if peer.liveness == "alive" else Standing.RECIPIENT, peer.uuid)
-        if not _is_recipient(peer, peers, service, tags):
+        if not self._is_recipient(peer, peers, service, tags):
             return Listing(Standing.LISTED, peer.uuid)
         certified_name = "" if trust is None else trust.name_of(peer.public_key or b"")
         return Listing(Standing.RECIPIENT, peer.uuid, certified_name or peer.name)
 
+    def _is_recipient(self, peer: Peer, peers: Iterable[Peer], service: int, tags: set[int]) -> bool:
+        """Whether `call_all` calls a peer. The tags of an agent also apply to the providers on its machine."""
+        is_provider = service in map(_digest, peer.services)
+        if not tags:
+            return is_provider
+        inherited = self._tags_of_agents(_host(peer), peers) if is_provider else []
+        return any(tags.issubset(map(_digest, peer.groups.union(groups))) for groups in ((), *inherited))
 
-def _is_recipient(peer: Peer, peers: Iterable[Peer], service: int, tags: set[int]) -> bool:
-    """Whether `call_all` calls a peer. The tags of an agent also apply to the providers on its machine."""
-    is_provider = service in map(_digest, peer.services)
-    if not tags:
-        return is_provider
-    agents = [
-        one for one in peers if is_provider and HEADER_HOST in one.headers and _host(one) == _host(peer)
-    ]
-    return any(tags.issubset(map(_digest, peer.groups | one.groups)) for one in (peer, *agents))
+    def _tags_of_agents(self, host: str, peers: Iterable[Peer]) -> list[Collection[str]]:
+        """Return the tags of each agent on a machine. This node may be one of them."""
+        tags: list[Collection[str]] = [
+            one.groups for one in peers if HEADER_HOST in one.headers and _host(one) == host
+        ]
+        if HEADER_HOST in self._connections.config.headers and is_local_address(host):
+            tags.append(self._connections.groups)
+        return tags
 
 
 def _host(peer: Peer) -> str:
-    return peer.endpoint.rpartition(":")[0]
+    return without_port(peer.endpoint.removeprefix("tcp://"))
 
 
 def _digest(text: str) -> int:

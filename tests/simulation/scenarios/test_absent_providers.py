@@ -6,6 +6,7 @@ import pytest
 
 import covey
 from covey.mesh.completeness.informant import Informant
+from covey.mesh.completeness.listed import ListedMembers
 from covey.mesh.completeness.provider_queries import ProviderQueries
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.internal import absent_providers
@@ -68,8 +69,9 @@ async def test_only_a_member_that_would_be_called_is_reported(world):
         await outcomes(caller, tags=["gpu", "arm"])
 
 
+@pytest.mark.parametrize("asks_agent", [False, True])
 @simulated
-async def test_a_stopped_provider_has_its_own_tags_and_those_of_its_agent(world):
+async def test_a_stopped_provider_has_its_own_tags_and_those_of_its_agent(world, monkeypatch, asks_agent):
     mesh = await fleet(world)
     provider = mesh.members[2]
     provider.resume()
@@ -77,6 +79,8 @@ async def test_a_stopped_provider_has_its_own_tags_and_those_of_its_agent(world)
     await agent.run(agent.node.join("arm"))
     await asyncio.sleep(10)
     provider.stop()
+    informant = agent if asks_agent else mesh.members[0]
+    monkeypatch.setattr(ListedMembers, "_informants", lambda _: [informant.node.uuid])
     caller = await mesh.add()
     assert await outcomes(caller, tags=["gpu", "arm"]) == {"m3": covey.NoRoute}
 
