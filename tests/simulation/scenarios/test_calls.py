@@ -144,6 +144,8 @@ async def test_a_small_call_passes_large_messages(world, load, latency):
         "many": lambda: [node.call("get", size // 40) for _ in range(40)],
     }
     busy = asyncio.gather(*map(caller.run, caller.call(transfers[load])))
+    ends = []
+    busy.add_done_callback(lambda _: ends.append(world.now))
     delays = []
     while not busy.done():
         asked_at = world.now
@@ -153,7 +155,7 @@ async def test_a_small_call_passes_large_messages(world, load, latency):
     await busy
     assert max(delays) < 0.2 + 4 * latency
     slowdown = 2 if load == "both" else 1.2
-    assert world.now - began < slowdown * size / (20 * MEGABIT) + 20 * latency  # TCP starts slowly.
+    assert ends[0] - began < slowdown * size / (20 * MEGABIT) + 20 * latency  # TCP starts slowly.
 
 
 @simulated
