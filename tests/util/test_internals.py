@@ -75,6 +75,13 @@ async def test_a_cancelled_task_finds_the_error_of_its_group():
     assert set(found) == set(raised.value.exceptions)
 
 
+async def test_a_waiting_task_that_has_ended_may_lack_its_frame(monkeypatch):
+    task = asyncio.current_task()
+    ended = asyncio.FutureCallGraph(task, (asyncio.FrameCallGraphEntry(None),), ())
+    monkeypatch.setattr(asyncio, "capture_call_graph", lambda: asyncio.FutureCallGraph(task, (), (ended,)))
+    assert internals.cancelling_errors() == []
+
+
 async def test_a_callback_can_resume_a_task_at_once():
     future, steps = internals.ResumingFuture(), []
     asyncio.get_running_loop().call_soon(lambda: (future.resume(), steps.append("returned")))

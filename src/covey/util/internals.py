@@ -71,7 +71,8 @@ def _enclosing_frames() -> Iterator[FrameType]:
             waiting += graph.awaited_by
     while waiting:
         graph = waiting.pop()
-        yield from (entry.frame for entry in graph.call_stack)
+        # Early releases of Python 3.14 list a task that has ended with None as its frame.
+        yield from filter(None, (entry.frame for entry in graph.call_stack))
         waiting += graph.awaited_by
 
 
