@@ -24,6 +24,8 @@ from covey.system.threads import to_thread
 from covey.util.bounded import BoundedTable
 from covey.util.native import native, start_thread
 
+from .state import RETURN_TIME
+
 KEEPER: Final = "keeper"
 """The holder of a value that was written with `Node.retain`."""
 _MAX_TOPICS = 1000
@@ -92,8 +94,9 @@ class RetainedTopics:
         missed_at = now if entry.missed_at is None else min(now, entry.missed_at)
         remaining = missed_at + period - now
         if remaining <= 0:
+            # The holder may have returned since that miss, unnoticed by any read, and may now only be restarting.
             self.forget(topic)
-            return None
+            return entry.holder, RETURN_TIME
         self._record(topic, _Entry(entry.holder, missed_at))
         return entry.holder, remaining
 

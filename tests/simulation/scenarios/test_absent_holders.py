@@ -7,6 +7,7 @@ import pytest
 
 from covey import IncompleteResult
 from covey.mesh.headers import HEADER_BRIDGE
+from covey.mesh.topics.subscribing import retained_topics
 from covey.tools.commands import clear, get, pub
 from tests.simulation import simulated
 
@@ -73,6 +74,25 @@ async def test_a_holder_that_returns_without_the_value_is_no_longer_expected(wor
     await empty.exit()
     for node in (reader, await house.node("reader")):
         assert await read(node, "current", TOPIC) is None
+
+
+@pytest.mark.parametrize("returns", [False, True])
+@pytest.mark.parametrize("holder", HOLDERS)
+@simulated
+async def test_a_read_long_after_a_miss_still_waits_for_a_restart(
+    world, tmp_path, monkeypatch, holder, returns
+):
+    monkeypatch.setattr(retained_topics, "boot_time", lambda: 100)
+    house = House(world, tmp_path)
+    first = await after_a_read(house, holder, "new")
+    assert await read(first, "current", TOPIC) == INCOMPLETE
+    await first.exit()
+    monkeypatch.setattr(retained_topics, "boot_time", lambda: 100_000)
+    reading = asyncio.create_task(read(await house.node("reader"), "current", TOPIC))
+    if returns:
+        await asyncio.sleep(2.5)
+        await start(house, holder, b"21" if holder == "bridge" else None)
+    assert await reading == (b"21" if returns else None)
 
 
 @pytest.mark.parametrize("other", ["broker", "bridge"])

@@ -42,7 +42,7 @@ def uptime(monkeypatch):
 async def test_a_holder_is_expected_for_an_hour_of_uptime_from_the_first_miss(uptime):
     await note("a")
     assert (await recall("b"), await recall("a", b"other")) == (None, None)
-    for now, remaining in [(9000, 3600), (9100, 3500), (10, 3600), (3609, 1), (3610, None), (10, None)]:
+    for now, remaining in [(9000, 3600), (9100, 3500), (10, 3600), (3609, 1), (3610, 4), (10, None)]:
         uptime[0] = now
         assert await recall("a") == (remaining and (KEEPER, remaining))
 
