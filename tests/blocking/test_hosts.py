@@ -238,12 +238,18 @@ node.last_words("status/failure", 1)
 node.last_words("status/end", 1, always=True)
 node.wait_subscribed("status/end", timeout=60)
 """
+EXIT_HOOK = "import atexit; atexit.register(node.close); "
 
 
 @pytest.mark.parametrize(
     ("end", "status", "expected"),
-    [("ctypes.pythonapi.Py_Exit(143)", 143, {"status/failure", "status/end"}), ("", 0, {"status/end"})],
-    ids=["as Qt does for sys.exit in a slot", "normally"],
+    [
+        ("ctypes.pythonapi.Py_Exit(143)", 143, {"status/failure", "status/end"}),
+        ("", 0, {"status/end"}),
+        (EXIT_HOOK + "sys.excepthook = lambda *_: None; 1 / 0", 1, {"status/failure", "status/end"}),
+        (EXIT_HOOK, 0, {"status/end"}),
+    ],
+    ids=["as Qt does for sys.exit in a slot", "normally", "crash with a hook", "normally with a hook"],
 )
 def test_last_words_of_a_program_that_ends_inside_its_block(tmp_path, end, status, expected):
     secret = covey.Secret.generate()
