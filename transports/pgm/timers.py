@@ -86,7 +86,7 @@ class SpmSchedule:
         self._data_sent_at = now
         self._restart(now, max(self._minimum, min(2 * gap, _MAX_FIRST_HEARTBEAT)))
 
-    def repair_sent(self, now: float) -> None:
+    def hurry(self, now: float) -> None:
         """Restart at the shortest interval."""
         self._restart(now, self._minimum)
 

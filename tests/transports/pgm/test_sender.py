@@ -135,6 +135,15 @@ def test_heartbeats_restart_after_a_repair() -> None:
     assert after_repair.count(c.SPM) == after_data.count(c.SPM) > 1
 
 
+@pytest.mark.parametrize(("size", "has_spm"), [(100, False), (1_000_000, True)])
+def test_a_heartbeat_follows_soon_only_while_more_data_waits(size: int, *, has_spm: bool) -> None:
+    bench = Bench(SenderSettings(flow=False, rate=10_000))
+    bench.sleep(0.3)
+    bench.sender.put([bytes(size)])
+    assert c.ODATA in kinds(bench.output())
+    assert (c.SPM in kinds(bench.sleep(0.006))) == has_spm
+
+
 def test_spm_requests_are_answered_immediately_but_rate_limited() -> None:
     bench = Bench()
     bench.sleep(0.1)

@@ -74,7 +74,7 @@ def test_a_repair_starts_the_cadence_over() -> None:
     for _ in range(12):
         heartbeat.spm_sent(heartbeat.deadline)
     now = heartbeat.deadline - 1
-    heartbeat.repair_sent(now)
+    heartbeat.hurry(now)
     assert heartbeat.deadline == now + 0.005
 
 
