@@ -52,8 +52,9 @@ def command(
     """Remove each MACHINE, which is a name or an ID from `covey members`.
 
     All other listed machines get a new secret: running ones at once, and the rest when they return. Calls that are
-    running fail, and MQTT passwords change. The exit status is 1 if a running program has not switched, or if no other
-    machine has heard of the removal yet.
+    running fail, and MQTT passwords change. The exit status is 1 if a running program has not switched, if no other
+    machine has heard of the removal yet, or if MACHINE was already removed, but a member that is not running may have
+    paired it again.
 
     In a mesh with an authority, run this on the machine that holds it; --authority DIR may name its folder. The command
     revokes each MACHINE, and publishes the revocation if this machine is a member. Nobody else's keys change.
@@ -74,6 +75,8 @@ def command(
             plan = Plan(survey, names, options)
             if plan.former:
                 write_notice(f"already removed: {plan.names(plan.former)}")
+            # A new removal excludes every entry that this machine does not know.
+            unasked = [] if plan.removed else plan.unasked()
             if plan.removed:
                 plan.check(cuts_off_unlisted=unlisted)
                 for line in plan.preview():
@@ -82,9 +85,9 @@ def command(
                     await _confirm(f"Remove {plan.names(plan.removed)}?")
                     # Programs may have started while the user was reading.
                     survey = Survey(node, survey.listing)
-            elif silent := [entry for entry in plan.staying if not survey.hosts(entry)]:
+            elif unasked:
                 write_notice(
-                    f"not running, and so not asked whether it was paired again since: {plan.names(silent)}; "
+                    f"not running, and so not asked whether it was paired again since: {plan.names(unasked)}; "
                     "if it was, it is still a member, so repeat this command while they run"
                 )
             busy = [member.name for member in node._running.discovery.absent.busy(lambda _member: True)]
@@ -102,7 +105,7 @@ def command(
             write_notice(
                 f"no other machine knows yet; to tell them when they return, leave a program running: {agent}"
             )
-        return 1 if is_only_one or spread.lagging or busy else 0
+        return 1 if is_only_one or spread.lagging or busy or unasked else 0
 
     return run_interruptible(remove)
 

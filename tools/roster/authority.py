@@ -26,6 +26,7 @@ from covey.util.values import Value
 
 from .certified_survey import Survey, survey
 from .held_authority import HeldAuthority
+from .seeds import ONLY_SEED
 
 _ID_DIGITS: Final = 8
 _ROUNDS: Final = 4
@@ -123,7 +124,7 @@ def remove_certified(
         ]
     membership = _own_membership(authority, issuer, wait)
     if membership is not None:
-        _refuse_if_unsafe(authority, issuer, before, membership, leaving)
+        _refuse_if_unsafe(authority, issuer, before, membership, leaving, staying)
     gone = [member for member in leaving if before.revokes_key(member.curve_key)]
     if len(gone) < len(leaving):
         _confirm(authority, [member for member in leaving if member not in gone], staying, yes=yes)
@@ -155,7 +156,7 @@ def remove_certified(
         write_notice(
             "a member gets the revocation when it meets one that has it. To be sure, copy "
             f"{issuer.revocations_path} there, and run (with sudo for a machine's membership): "
-            f"covey authority publish {REVOCATIONS_FILE}{mesh_argument(authority.mesh)}"
+            f"{_publish_command(authority)}"
         )
     if any(issuer.is_guest(member) for member in staying):
         write_notice("also remove each guest whose password or key was on a removed machine")
@@ -208,17 +209,33 @@ def _refuse_if_unsafe(
     revocations: RevocationList,
     membership: _Membership,
     leaving: Sequence[Certificate],
+    staying: Sequence[Certificate],
 ) -> None:
+    seen = membership.seen
     for member in leaving:
-        if member.curve_key == membership.seen.own_key:
-            revoke = shell_command(
-                "covey", "authority", "revoke", _id_of(member), "--authority", authority.folder
-            )
+        if member.curve_key == seen.own_key:
+            revoke = _revoke_command(authority, member)
             raise click.UsageError(
                 f"{printable(member.name)} is this machine, which could not publish its own removal; use: {revoke}"
             )
     if _is_outdated(issuer, revocations, membership):
         raise click.UsageError(f"nobody was removed, because {_merge_advice(authority, membership)}")
+    valid = [member for member in leaving if not revocations.revokes_key(member.curve_key)]
+    names = (member.name for member in valid)
+    if seen.seeds.are_all_removed(names, seen.programs(valid), seen.programs(staying)):
+        revoke = " && ".join(_revoke_command(authority, member) for member in valid)
+        raise click.UsageError(
+            f"nobody was removed, because {ONLY_SEED}. Or run `{revoke}`, copy {issuer.revocations_path} to a member "
+            f"on each network, and run there (with sudo for a machine's membership): {_publish_command(authority)}"
+        )
+
+
+def _revoke_command(authority: HeldAuthority, member: Certificate) -> str:
+    return shell_command("covey", "authority", "revoke", _id_of(member), "--authority", authority.folder)
+
+
+def _publish_command(authority: HeldAuthority) -> str:
+    return f"covey authority publish {REVOCATIONS_FILE}{mesh_argument(authority.mesh)}"
 
 
 def _is_outdated(issuer: Issuer, revocations: RevocationList, membership: _Membership) -> bool:

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Iterable
 
 from covey.mesh.environment import MeshOptions
 from covey.mesh.headers import list_number_in
 from covey.mesh.peer import Peer
-from covey.security.trust.certificate import RevocationList
+from covey.security.trust.certificate import Certificate, RevocationList
 from covey.tools import nodes
 from covey.tools.signals import run_interruptible
 from covey.util import timeouts
 from covey.util.values import Value
 
+from .seeds import Seeds
 from .survey import host_of
 
 
@@ -27,6 +29,11 @@ class Survey(Value):
     """The newest list that this machine or a peer has."""
     missing: str
     """Names the programs that run but have not answered; empty if there are none."""
+    seeds: Seeds
+
+    def programs(self, members: Iterable[Certificate]) -> list[Peer]:
+        """Return the running programs of members."""
+        return [peer for member in members for peer in self.peers.get(member.curve_key, ())]
 
     def addresses(self, key: bytes) -> list[str]:
         """Return the addresses at which the programs of a member run."""
@@ -66,9 +73,8 @@ def survey(options: MeshOptions, wait: float, *, stay: float = 0.0) -> Survey:
                 if node._running.discovery.absent.busy(lambda _member: True)
                 else ""
             )
-            found.append(
-                Survey(node.public_key, dict(peers), RevocationList.decode(trust.list_data), missing)
-            )
+            revocations = RevocationList.decode(trust.list_data)
+            found.append(Survey(node.public_key, dict(peers), revocations, missing, Seeds.of(node)))
         return 0
 
     if status := run_interruptible(look):

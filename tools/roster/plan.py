@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import click
 
-from covey.endpoint import parse_tcp
 from covey.mesh.headers import HEADER_MQTT
 from covey.mesh.roster.host import short
 from covey.security.member_files import SECRET_FILE, is_folder_name, stores
@@ -18,10 +17,8 @@ from covey.tools.advice import printable
 from covey.tools.nodes import incomplete_text
 from covey.tools.options import MeshOptions, mesh_argument
 
+from .seeds import ONLY_SEED, Seeds
 from .survey import HERE, Survey, describe_programs, in_order, replacement_steps
-
-_OFF_LINK = ("seed", "gossip", "manual")
-"""The backends that find peers through a hub."""
 
 
 class Plan:
@@ -73,6 +70,17 @@ class Plan:
     def _command(self, arguments: str) -> str:
         return f"covey remove {arguments}{mesh_argument(self._options.mesh)}"
 
+    def unasked(self) -> list[Entry]:
+        """Return the members that are not running, and may have paired a former member again.
+
+        An entry passes only the removals that its inviter knew, so a member that has not heard of them is harmless.
+        """
+        roster = self._roster
+        informed = (
+            entry for entry in self.staying if roster.has_stored(entry) or entry.id in roster.switched
+        )
+        return [entry for entry in informed if not self._survey.hosts(entry)]
+
     # -- refusals
 
     def check(self, *, cuts_off_unlisted: bool) -> None:
@@ -90,10 +98,7 @@ class Plan:
                 f"again; or do without the list. {replacement_steps(self._options)}"
             )
         if self._removes_only_seed():
-            raise _refusal(
-                "that machine is the only seed, without which members in other networks would not hear of the removal. "
-                f"First give them another seed, or do without the list. {replacement_steps(self._options)}"
-            )
+            raise _refusal(f"{ONLY_SEED}, or do without the list. {replacement_steps(self._options)}")
         if survey.unlisted and not cuts_off_unlisted:
             raise _refusal(
                 f"these programs are not listed, and would be cut off: {describe_programs(survey.unlisted)}. "
@@ -112,21 +117,11 @@ class Plan:
 
     def _removes_only_seed(self) -> bool:
         survey = self._survey
-        running = survey.node._running
-        discover = running.connections.config.discover
-        seeds = (*discover.seeds, *discover.gossip_connect)
-        stays_off_link = any(
-            peer.via in _OFF_LINK for one in self.staying for peer in survey.programs[one.id]
+        return Seeds.of(survey.node).are_all_removed(
+            names=(entry.machine.name for entry in self.removed),
+            removed=(peer for entry in self.removed for peer in survey.programs[entry.id]),
+            staying=(peer for entry in self.staying for peer in survey.programs[entry.id]),
         )
-        if discover.gossip_bind or not (seeds or stays_off_link):
-            return False
-        relays = running.connections.relays
-        # Every node with seeds is a hub too, but nobody has this one as a seed.
-        if hubs := {hub.uuid for hub in (relays.hubs if relays else ())} - {None, survey.node.uuid}:
-            return hubs <= {peer.uuid for entry in self.removed for peer in survey.programs[entry.id]}
-        # A seed that is off can be recognized only by its name.
-        seed_names = {parse_tcp(seed, for_bind=False).host.partition(".")[0] for seed in seeds}
-        return bool(seeds) and seed_names <= {entry.machine.name.partition(".")[0] for entry in self.removed}
 
     # -- consequences
 
@@ -157,7 +152,6 @@ class Plan:
             yield incomplete
         password = f"covey mqtt password NAME{mesh_argument(self._options.mesh)}"
         yield f"calls that are running fail, and MQTT and HTTP clients need new passwords: {password}"
-        yield "mesh:// sockets reconnect, and may lose messages meanwhile"
         yield "programs with a copy of the secret, as by LoadCredential=, need the new file and a restart"
         yield "if a removed machine knew the token of a status page, delete that token's file"
 

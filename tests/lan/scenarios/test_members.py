@@ -87,15 +87,15 @@ async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     assert await office.may_call(cellar)
     removal = await office.run("remove", "laptop", "--json")
     assert removal.status == 0, removal.errors
-    assert "mesh:// sockets reconnect" in removal.errors
     assert [member["name"] for member in json.loads(removal.output)["still_admitted_by"]] == ["spare"]
+
+    again = await office.run("remove", "laptop")
+    assert (again.status, "already removed: laptop" in again.errors) == (0, True)
 
     refused = await spare.invite(cellar, "--replace")
     assert (refused.status, "has missed a change" in refused.errors) == (2, True)
     assert await spare.may_call(cellar)
     assert all(member["is_current"] for member in await office.members())
-    again = await spare.run("remove", "laptop")
-    assert (again.status, "already removed: laptop" in again.errors) == (0, True)
 
     for words in (["members"], ["status"], ["invite"], ["mqtt", "password", "plug"]):
         done = await laptop.run(*words)
@@ -119,22 +119,33 @@ async def test_a_machine_that_hears_no_broadcasts_catches_up_by_itself(paired, p
     assert await desktop.may_call(office)
 
 
-@pytest.mark.promise("copies")
 async def test_a_repeated_removal_promises_no_more_than_it_knows(paired):
     office, cellar, laptop = await paired("office", "cellar", "laptop")
     for _ in range(2):
         removal = await office.run("remove", "laptop")
         assert (removal.status, "no other machine knows yet" in removal.errors) == (1, True)
-    assert "not asked whether it was paired again since: cellar" in removal.errors
+    assert "not asked" not in removal.errors
+
+    service = await cellar.serve()
+    assert await office.may_call(cellar)
+    assert (await office.run("remove", "laptop")).status == 0
+    service.terminate()
+    await service.wait()
+    assert (await cellar.invite(laptop)).status == 0
+    removal = await office.run("remove", "laptop")
+    assert (removal.status, "not asked whether it was paired again since: cellar" in removal.errors) == (
+        1,
+        True,
+    )
 
     await cellar.serve()
     assert await office.may_call(cellar)
-    assert (await cellar.invite(laptop)).status == 0
     removal = await office.run("remove", "laptop", "--json")
     assert (removal.status, "not asked" in removal.errors) == (0, False)
     assert [member["name"] for member in json.loads(removal.output)["removed"]] == ["laptop"]
 
 
+@pytest.mark.promise("copies")
 async def test_a_removal_that_cannot_work_changes_nothing(paired, tmp_path):
     office, cellar, laptop = await paired("office", "cellar", "laptop")
     secret = (office.folder / "secret").read_text()

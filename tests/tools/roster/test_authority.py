@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -98,6 +99,20 @@ def test_a_removal_that_a_busy_program_has_not_heard_fails(covey, lab, monkeypat
     monkeypatch.setattr(authority, "survey", survey_with_busy_program)
     with node_of("cellar"):
         assert "lack the revocation: 'solver' is busy" in covey("remove", "laptop", status=1).errors
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_the_only_seed_is_not_removed(covey, lab, monkeypatch, is_running):
+    join_this_machine(covey)
+    join(covey, "laptop")
+    join(covey, "localhost")
+    monkeypatch.setenv("COVEY_SEED", "127.0.0.1" if is_running else "localhost")
+    with node_of("localhost") if is_running else nullcontext():
+        errors = covey("remove", "localhost", "--wait", "0.1", status=2).errors
+        assert ("the only seed" in errors, states(covey)) == (True, ["valid"] * 3)
+        covey("remove", "laptop", "--wait", "0.1", status=0 if is_running else 1)
+    covey(*shlex.split(errors.partition("`covey ")[2].partition("`")[0]))
+    assert "already removed" in covey("remove", "localhost", "--wait", "0.1").errors
 
 
 @pytest.mark.parametrize("way", ["here", "option", "variable", "used before"])
