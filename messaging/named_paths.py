@@ -8,6 +8,9 @@
 | alive | changed | silent | it is skipped, and the connecting end replaces it |
 
 The bound end closes the old connection when the new one arrives, which it recognizes by the property `DIALER`.
+
+A removal changes the secret, so no peer is permitted until its node has proved the new one. Closing the connections
+would lose messages, so they are suspended meanwhile. Those of the removed machine never resume, and are closed.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ _BROKEN_AFTER = 2.0
 """Seconds for which a connection at a former address must stay silent. Three probes fit into that time."""
 _FAILOVER_AFTER = 7.0
 """The same for a change to another network. It lets TCP resume after an outage of up to 6 s, which loses nothing."""
+_MAX_SUSPENSION = 10.0
+"""Seconds for which a suspended connection waits until its peer has proved the new secret."""
 _MAX_RETRANSMISSION_DELAY = 120.0
 _UNLIMITED = Limits(sys.maxsize, sys.maxsize)
 _MOVED = "an address has changed, and the former path is silent"
@@ -62,6 +67,11 @@ class _Path:
         self._host = host
         self._destination = host if "%" in host else link.remote_host  # Only `host` has the zone.
         self._source = route_source(self._destination)
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether it passes no messages until its peer is permitted again."""
+        return self.link.suspended_at is not None
 
     def state(self) -> NodeState:
         """Return the state of the peer's node, or the best one among the nodes at its address."""
@@ -148,6 +158,8 @@ class NamedPaths:
         link = pipe.link
         if not isinstance(link, TrackedLink) or pipe.properties is None:
             return
+        # The messages of this peer's former connection must arrive first.
+        self._resume_permitted()
         mesh = self.meshes[pipe.endpoint]
         node = pipe.properties.metadata.get(DIALER, b"")[:NODE_ID_SIZE]
         if len(node) == NODE_ID_SIZE:
@@ -201,15 +213,37 @@ class NamedPaths:
             self._timer.cancel()
             self._timer = None
 
+    # -- peers that must prove a new secret
+
+    def suspend(self, pipe: Pipe) -> bool:
+        """Stop the messages of a peer that is not permitted now; return False if it is not expected back."""
+        path = self._paths.get(pipe)
+        if path is None or pipe.link is not path.link or not path.mesh.expects_returns():
+            return False
+        path.link.suspend()
+        assert path.link.suspended_at is not None
+        return asyncio.get_running_loop().time() < path.link.suspended_at + _MAX_SUSPENSION
+
+    def _resume_permitted(self) -> None:
+        suspended = [(pipe, path.link) for pipe, path in self._paths.items() if path.is_suspended]
+        for pipe, link in suspended:
+            if pipe.link is link and self._connections.is_permitted(pipe):
+                link.resume()
+                pipe.flush()
+
     # -- the periodic check
 
     def _on_timer(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(_CHECK_INTERVAL, self._on_timer)
         with contained("the connections of a named socket"):
-            self.check()
+            if any(path.is_suspended for path in self._paths.values()):
+                self._connections.recheck()
+            else:
+                self.check()
 
     def check(self) -> None:
         """Compare each connection with what the node knows now."""
+        self._resume_permitted()
         for pipe, path in list(self._paths.items()):
             if pipe.link is path.link:
                 self._check(pipe, path)
@@ -232,7 +266,7 @@ class NamedPaths:
         # After an outage, TCP may take as long again to resume.
         was_skipped = path.is_skipped
         is_recovering = was_skipped and is_silent
-        path.is_skipped = path.is_dead or is_broken or is_recovering
+        path.is_skipped = path.is_dead or is_broken or is_recovering or path.is_suspended
         if was_skipped and not path.is_skipped:
             path.on_recovery()
         if not pipe.connecting:
@@ -269,7 +303,9 @@ class NamedPaths:
         skipped = {pipe for pipe, path in self._paths.items() if path.is_skipped and pipe in pipes}
         has_living_peer = any(pipe.link is not None and pipe not in skipped for pipe in pipes)
         if not has_living_peer:
-            skipped &= self._skipped
+            # An accepted pipe's queue ends with its connection, so senders wait instead of filling a suspended one.
+            may_end = {pipe for pipe in skipped if self._paths[pipe].is_suspended and not pipe.connecting}
+            skipped &= self._skipped | may_end
         if skipped or self._skipped:
             self._skipped = skipped
             self._socket.skip_pipes(frozenset(skipped))

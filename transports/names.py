@@ -30,6 +30,10 @@ class MeshView(Protocol):
     own: bytes
     """The id of the socket's own node."""
 
+    def expects_returns(self) -> bool:
+        """Return whether nodes that have lost their permission may regain it within moments, as after a removal."""
+        ...
+
     def state_of(self, node: bytes) -> NodeState:
         """Return the state of a node."""
         ...

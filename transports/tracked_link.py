@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from covey.system.sockets import set_user_timeout
 
-from .link import LinkOwner, LinkSettings
+from .link import LinkOwner, LinkSettings, Message
 from .stream import Spawner, StreamLink
 from .tcp import WATCHED_MAXRT, watch_path
 from .zmtp.sealed import Buffers
@@ -26,15 +26,18 @@ class TrackedLink(StreamLink):
 
     Attributes:
         counts_silence: whether closing it while the remote host is silent counts as breaking.
+        suspended_at: the loop's time of `suspend`; None while messages may pass.
     """
 
     __slots__ = (
         "_batches",
+        "_deferred",
         "_is_broken",
         "_is_probed",
         "_trim_at",
         "_unconfirmed",
         "counts_silence",
+        "suspended_at",
     )
 
     def __init__(
@@ -48,6 +51,9 @@ class TrackedLink(StreamLink):
         self._is_broken = False
         self._is_probed = False
         self.counts_silence = False
+        self.suspended_at: float | None = None
+        self._deferred: list[tuple[bytes, bool]] = []
+        """The changes of subscriptions since `suspend`."""
 
     @property
     def in_flight(self) -> int:
@@ -74,15 +80,53 @@ class TrackedLink(StreamLink):
                 watch_path(self._sock)
                 set_user_timeout(self._sock, WATCHED_MAXRT)
 
+    def suspend(self) -> None:
+        """Pass no messages in either direction until `resume`."""
+        if self.suspended_at is None:
+            self.suspended_at = self._loop.time()
+            self.pause_reading()
+
+    def resume(self) -> None:
+        """End a suspension. The owner must then transmit its outbox."""
+        self.suspended_at = None
+        # If the peer has closed the connection meanwhile, the outbox must be kept for the next one.
+        if self._owner.link_capacity() > 0:
+            self._read_available()
+        deferred = self._deferred
+        self._deferred = []
+        for topic, subscribe in deferred:
+            if not self._closed:
+                self.send_subscription(topic, subscribe=subscribe)
+
+    def send_subscription(self, topic: bytes, *, subscribe: bool) -> None:
+        """Send SUBSCRIBE or CANCEL, or defer that while the link is suspended."""
+        if self.suspended_at is None:
+            super().send_subscription(topic, subscribe=subscribe)
+        else:
+            self._deferred.append((topic, subscribe))
+
+    def transmit(self, outbox: deque[Message]) -> None:
+        """Send messages from the outbox, unless the link is suspended."""
+        if self.suspended_at is None:
+            StreamLink.transmit(self, outbox)
+
+    def resume_reading(self) -> None:
+        """Resume reading, unless the link is suspended."""
+        if self.suspended_at is None:
+            StreamLink.resume_reading(self)
+
     def abort(self, reason: str) -> None:
         """Deliver what has arrived, as far as the owner has room, and reset the connection."""
+        self._read_available()
+        self.reset_on_close()  # Otherwise old messages could still arrive, after those of the next connection.
+        self._lost(ConnectionAbortedError(reason))
+
+    def _read_available(self) -> None:
         self.resume_reading()
         position = -1
         while position < self.received and not self._paused and not self._closed:
             position = self.received
             self.read()
-        self.reset_on_close()  # Otherwise old messages could still arrive, after those of the next connection.
-        self._lost(ConnectionAbortedError(reason))
 
     def _write(self, buffers: Buffers) -> None:
         starts_batch = self._batch and not self._unsent

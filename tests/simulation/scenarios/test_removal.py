@@ -1,0 +1,129 @@
+"""A removal stops the messages of the removed machine's `mesh://` sockets, and costs the other sockets none."""
+
+import asyncio
+
+import pytest
+
+import covey
+from tests.security.roster.helpers import mesh_of, remove, save
+from tests.simulation import simulated
+from tests.simulation.scenarios.test_named_sockets import End, either_end_binds
+from tests.simulation.scenarios.test_new_secret import collect
+
+pytestmark = pytest.mark.integration
+
+
+class Members:
+    """The machines office, cellar and laptop, which were paired with codes."""
+
+    def __init__(self, world, folder):
+        self._world = world
+        self._lan = world.link()
+        self.folder = folder
+        names = ("office", "cellar", "laptop")
+        self._listings = dict(zip(names, mesh_of(*names), strict=True))
+
+    async def start(self, name, kind, *, binds):
+        secret = covey.Secret.load(save(self._listings[name], self.folder / name))
+        end = await End.start(self._world.host(name, self._lan), kind, binds=binds, node={"secret": secret})
+        await asyncio.sleep(3)
+        return end
+
+    async def remove_laptop(self, remover):
+        keeper = remover.process.node._running.enforcer.roster
+        await remover.process.run(keeper.update(lambda listing: remove(listing, self._listings["laptop"])))
+
+
+@pytest.fixture(autouse=True)
+def own_state(tmp_path, monkeypatch):
+    monkeypatch.setenv("COVEY_STATE_DIR", str(tmp_path / "state"))
+
+
+@pytest.mark.promise("removal")
+@either_end_binds
+@pytest.mark.parametrize(
+    "kinds", [(covey.Pub, covey.Sub), (covey.Push, covey.Pull), (covey.Dealer, covey.Router)]
+)
+@pytest.mark.parametrize("outage", [0, 2])
+@simulated
+async def test_only_the_receiver_that_stays_gets_later_messages(world, tmp_path, sender_binds, kinds, outage):
+    members = Members(world, tmp_path)
+    office = await members.start("office", kinds[0], binds=sender_binds)
+    cellar = (await members.start("cellar", kinds[1], binds=not sender_binds)).collect()
+    laptop = (await members.start("laptop", kinds[1], binds=not sender_binds)).collect()
+    before = await office.send(1)
+    assert laptop.numbers
+    with world.cut(office.host, cellar.host):
+        await members.remove_laptop(office)
+        sending = asyncio.create_task(office.send(15))
+        await asyncio.sleep(outage)
+    after = await sending
+    assert set(laptop.numbers) <= set(before)
+    assert sorted(number for number in cellar.numbers if number in after) == after
+    if kinds[0] is covey.Pub:
+        assert cellar.numbers == before + after
+    assert office.socket.connected_count() == cellar.socket.connected_count() == 1
+    assert laptop.socket.connected_count() == 0
+
+
+@pytest.mark.promise("removal")
+@either_end_binds
+@pytest.mark.parametrize("kinds", [(covey.Pub, covey.Sub), (covey.Push, covey.Pull)])
+@pytest.mark.parametrize("name", ["cellar", "laptop"])
+@simulated
+async def test_only_the_sender_that_stays_is_heard(world, tmp_path, sender_binds, kinds, name):
+    members = Members(world, tmp_path)
+    office = (await members.start("office", kinds[1], binds=not sender_binds)).collect()
+    sender = await members.start(name, kinds[0], binds=sender_binds)
+    before = await sender.send(1)
+    await members.remove_laptop(office)
+    sending = asyncio.create_task(sender.send(3))
+    await asyncio.sleep(15)
+    assert office.numbers == (before + await sending if name == "cellar" else before)
+    sending.cancel()  # A PUSH without peers waits.
+
+
+@either_end_binds
+@simulated
+async def test_work_waits_for_a_successor_of_the_only_worker(world, tmp_path, sender_binds):
+    members = Members(world, tmp_path)
+    office = await members.start("office", covey.Push, binds=sender_binds)
+    await members.start("laptop", covey.Pull, binds=not sender_binds)
+    await members.remove_laptop(office)
+    sending = asyncio.create_task(office.send(1))
+    await asyncio.sleep(15)
+    cellar = (await members.start("cellar", covey.Pull, binds=not sender_binds)).collect()
+    sent = await sending
+    await asyncio.sleep(5)
+    assert cellar.numbers == sent
+
+
+@simulated
+async def test_a_secret_that_is_replaced_by_hand_lets_the_sender_queue_at_once(world, tmp_path):
+    members = Members(world, tmp_path)
+    office = (await members.start("office", covey.Pull, binds=True)).collect()
+    cellar = await members.start("cellar", covey.Push, binds=False)
+    secret = covey.Secret(bytes(32))
+    secret.save(tmp_path / "office" / "secret", overwrite=True)
+    while not office.has_disconnected:
+        assert office.process.node.peers()
+        await asyncio.sleep(0.1)
+    sent = await cellar.send(30)
+    secret.save(tmp_path / "cellar" / "secret", overwrite=True)
+    await asyncio.sleep(20)
+    assert office.numbers == sent
+
+
+@simulated
+async def test_the_last_words_of_a_removed_machine_are_discarded(world, tmp_path):
+    members = Members(world, tmp_path)
+    office = await members.start("office", covey.Pull, binds=True)
+    laptop = (await members.start("laptop", covey.Push, binds=False)).process
+    messages = []
+    office.process.run(collect(office.process.node, "status", messages))
+    await laptop.run(laptop.node.last_words("status", "offline", always=True))
+    await laptop.run(laptop.node.publish("status", "online", keep=True))
+    await asyncio.sleep(3)
+    await members.remove_laptop(office)
+    await asyncio.sleep(120)
+    assert [message.value for message in messages] == ["online"]
