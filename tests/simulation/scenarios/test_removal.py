@@ -83,6 +83,22 @@ async def test_only_the_sender_that_stays_is_heard(world, tmp_path, sender_binds
     sending.cancel()  # A PUSH without peers waits.
 
 
+@pytest.mark.parametrize("name", ["cellar", "laptop"])
+@simulated
+async def test_a_later_subscription_reaches_only_the_publisher_that_stays(world, tmp_path, name):
+    members = Members(world, tmp_path)
+    office = await members.start("office", covey.Sub, binds=True)
+    publisher = await members.start(name, covey.XPub, binds=False)
+    assert await publisher.process.run(publisher.socket.recv()) == b"\1"
+    await members.remove_laptop(office)
+    office.process.call(office.socket.subscribe, b"later")
+    change = publisher.process.run(publisher.socket.recv())
+    await asyncio.sleep(15)
+    has_arrived = change.done() and change.result() == b"\1later"
+    change.cancel()
+    assert has_arrived == (name == "cellar")
+
+
 @either_end_binds
 @simulated
 async def test_work_waits_for_a_successor_of_the_only_worker(world, tmp_path, sender_binds):
