@@ -7,14 +7,18 @@ checkers import.
 import dataclasses
 from annotationlib import Format
 from collections.abc import Callable
-from functools import partial
+from functools import partial, reduce
+from operator import or_
+from types import NoneType
 from typing import (
     Any,
+    Generic,
     Never,
     NotRequired,
     ReadOnly,
     Required,
     TypedDict,
+    Union,
     get_args,
     get_origin,
     get_type_hints,
@@ -36,6 +40,8 @@ def understood(kind: Any, enclosing: tuple[Any, ...] = ()) -> Any:
     has_fields = isinstance(kind, type) and (is_typed_dict or dataclasses.is_dataclass(kind))
     if not has_fields or is_pydantic(kind) or kind in enclosing:
         return kind
+    if Generic in kind.__mro__:
+        return kind  # A replacement would lack the types that are bound to the parameters of its fields.
     hints = get_type_hints(kind, include_extras=True, format=Format.FORWARDREF)
     fields = {name: understood(hint, (*enclosing, kind)) for name, hint in hints.items()}
     is_changed = any(fields[name] is not hints[name] for name in hints)
@@ -50,7 +56,22 @@ def _with_arguments(kind: Any, arguments: tuple[Any, ...]) -> Any:
         return arguments[0]
     if all(new is old for new, old in zip(arguments, get_args(kind), strict=True)):
         return kind
+    if origin is Union:
+        return _union(arguments)
     return origin[arguments[0] if len(arguments) == 1 else arguments]
+
+
+def _union(members: tuple[Any, ...]) -> Any:
+    """Return a union, or a stand-in for one with a stand-in, which msgspec would allow only next to None."""
+    stand_ins = [member for member in members if isinstance(member, StandIn)]
+    others = [member for member in members if member not in stand_ins]
+    if len(stand_ins) != 1 or others == [NoneType]:
+        return reduce(or_, members)
+    rest = reduce(or_, others)
+    # A stand-in is always sent as a dict, and a union may have only one such member.
+    return _stand_in(
+        stand_ins[0], lambda value, read: read(stand_ins[0] if isinstance(value, dict) else rest, value)
+    )
 
 
 def _is_resolvable(kind: type) -> bool:

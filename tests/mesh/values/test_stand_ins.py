@@ -63,6 +63,7 @@ def with_extra_items():
         (dict[str, Point | None], {"a": {"x": 1, "names": ["b"], "at": NOW}, "b": None}),
         (Price, Price(5, b"\xff", [{"x": 1, "at": NOW}])),
         (list[Order], [Order(Price(5)), Order(None)]),
+        (list[Price | int | list[Price] | None], [Price(5), 1, [Price(6)], None]),
     ],
 )
 def test_a_value_arrives_with_its_type(encode, kind, value):
@@ -83,6 +84,27 @@ def test_extra_items_are_kept_and_checked(encode):
     assert decode_value(*encode({"name": "a", "b": 2}), kind) == {"name": "a", "b": 2}
     with pytest.raises(InvalidValue):
         decode_value(*encode({"name": "a", "b": "2"}), kind)
+
+
+@pytest.mark.parametrize("encode", [encode_value, as_json])
+@pytest.mark.parametrize("value", [{"name": "a", "b": 2}, "none"])
+def test_extra_items_work_in_a_union(encode, value):
+    assert decode_value(*encode(value), with_extra_items() | str) == value
+
+
+def test_the_field_of_a_generic_base_is_still_checked():
+    @dataclasses.dataclass
+    class Box[T]:
+        item: T
+
+    counts = with_extra_items()
+
+    @dataclasses.dataclass
+    class Crate(Box[int]):
+        sizes: counts
+
+    with pytest.raises(InvalidValue):
+        decode_value(*encode_value({"item": "wrong", "sizes": {"name": "a"}}), Crate)
 
 
 def test_a_field_of_an_undefined_type_is_refused():
