@@ -57,7 +57,7 @@ class ServerChoice:
     The second is offered only while `offers_second` returns true. Both use the same authenticator.
     """
 
-    as_server: ClassVar[bool] = True
+    as_server = True
 
     def __init__(
         self, first: Security, second: Security, *, offers_second: Callable[[], bool] = lambda: True

@@ -21,8 +21,8 @@ class Null:
 
     __slots__ = ("authenticator",)
 
-    mechanism: ClassVar[str] = "NULL"
-    as_server: ClassVar[bool] = False
+    mechanism = "NULL"
+    as_server = False
 
     def __init__(self, authenticator: Authenticator | None = None) -> None:
         self.authenticator = authenticator

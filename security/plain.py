@@ -39,9 +39,9 @@ class PlainClient:
 
     __slots__ = ("_hello", "user")
 
-    mechanism: ClassVar[str] = "PLAIN"
-    as_server: ClassVar[bool] = False
-    authenticator: ClassVar[None] = None
+    mechanism = "PLAIN"
+    as_server = False
+    authenticator = None
 
     @scrub_traceback
     def __init__(self, user: str, password: str) -> None:
@@ -68,8 +68,8 @@ class PlainServer:
 
     __slots__ = ("authenticator",)
 
-    mechanism: ClassVar[str] = "PLAIN"
-    as_server: ClassVar[bool] = True
+    mechanism = "PLAIN"
+    as_server = True
 
     def __init__(self, authenticator: Authenticator | None = None) -> None:
         self.authenticator = authenticator

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from typing import ClassVar, NoReturn
+from typing import NoReturn
 
 from covey.errors import OptionError, ProtocolError
 from covey.security.group.messages import Have, Key, Want, decode, encode
@@ -47,9 +47,9 @@ class SealedGroup:
         OptionError: the name is empty or longer than 255 bytes, or the cipher is unknown.
     """
 
-    mechanism: ClassVar[str] = "GROUP"
-    as_server: ClassVar[bool] = False
-    authenticator: ClassVar[None] = None
+    mechanism = "GROUP"
+    as_server = False
+    authenticator = None
 
     def __init__(self, name: str, *, sign: bool = False, cipher: str | None = None) -> None:
         # Load the crypto library now, so that the first send does not stall on the import.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING
 
 from covey.errors import HandshakeFailed, OptionError
 from covey.util.marks import built_in
@@ -36,9 +36,9 @@ class CurveClient:
 
     __slots__ = ("_new", "keys", "server_key")
 
-    mechanism: ClassVar[str] = "CURVE"
-    as_server: ClassVar[bool] = False
-    authenticator: ClassVar[None] = None
+    mechanism = "CURVE"
+    as_server = False
+    authenticator = None
 
     def __init__(self, keys: CurveKeys, server_key: str | bytes) -> None:
         # Load the crypto library now, so that the first handshake does not stall on the import.
@@ -83,8 +83,8 @@ class CurveServer:
 
     __slots__ = ("_new", "authenticator", "keys")
 
-    mechanism: ClassVar[str] = "CURVE"
-    as_server: ClassVar[bool] = True
+    mechanism = "CURVE"
+    as_server = True
 
     def __init__(self, keys: CurveKeys, authenticator: Authenticator | None = None) -> None:
         # Load the crypto library now, so that the first handshake does not stall on the import.

@@ -1,4 +1,4 @@
-"""What type checkers know of services, jobs and `from_environment`, in both APIs."""
+"""What type checkers know of services, jobs, `security=` and `from_environment`, in both APIs."""
 
 from __future__ import annotations
 
@@ -18,6 +18,13 @@ PROGRAM = """
 from typing import Any, assert_type
 import covey
 import covey.blocking
+from covey import security
+
+keys = security.CurveKeys.generate()
+covey.Sub(security=security.CurveClient(keys, ""))
+covey.Pub(security=security.CurveServer(keys))
+covey.Pub(security=security.PlainServer())
+covey.blocking.Sub(security=security.SealedGroup("lab"))
 
 covey.Node.from_environment(mesh="lab", secret=None)
 covey.Node.from_environment(mseh="lab")  # type: ignore[call-arg]
