@@ -89,7 +89,15 @@ async def iterate_asynchronously(call):
     return [item async for item in call]
 
 
-@pytest.mark.parametrize("use", [read_attribute, iterate, enter, iterate_asynchronously])
+async def add(call):
+    return call + 1
+
+
+async def count(call):
+    return len(call)
+
+
+@pytest.mark.parametrize("use", [read_attribute, iterate, enter, iterate_asynchronously, add, count])
 def test_a_missing_await_is_named_once(covey_network, use):
     async def main():
         async with covey.Node() as node:
@@ -100,6 +108,30 @@ def test_a_missing_await_is_named_once(covey_network, use):
         covey.run(main())
     (note,) = caught.value.__notes__
     assert "`await`" in note
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        lambda node: node.publish("t", 1),
+        lambda node: node.subscribe("t"),
+        lambda node: iterate_asynchronously(node.subscribe("t")),
+    ],
+)
+def test_asyncio_with_a_blocking_node_names_the_other_import(covey_network, mistake):
+    async def main():
+        with covey.blocking.Node() as node:
+            await mistake(node)
+
+    with pytest.raises(TypeError) as caught:
+        covey.run(main())
+    (note,) = caught.value.__notes__
+    assert "covey.blocking takes no `await`" in note
+
+
+def test_a_blocking_object_without_a_block_says_so(covey_network):
+    with covey.blocking.Node() as node, pytest.raises(TypeError, match="without `with`"), node.follow("web"):
+        pass
 
 
 def test_an_awaited_socket_names_the_right_form():

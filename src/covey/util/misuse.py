@@ -8,8 +8,15 @@ from covey.util.suggestions import closest
 
 _FORMS = {"__aenter__": "`async with`", "__anext__": "`async for`"}
 _WRONG_AWAIT = r"'(\w+)' object can't be awaited"
-_MISSING_AWAIT = r"'coroutine' object (has no attribute|is not)"
+_MISSING_AWAIT = (
+    r"'coroutine' (object (has no attribute|is not)|has no len)"
+    r"|(operand type|not supported between).*'coroutine'"
+)
 _NO_CONTEXT = r"'coroutine' object does not support the|__aiter__ method, got coroutine"
+_NOT_ASYNCHRONOUS = r"can't be awaited|__aiter__ method, got (?!coroutine)"
+_BLOCKING_FORM = (
+    "covey.blocking takes no `await` or `async for`. Leave that out, or write `import covey` to use asyncio."
+)
 _unawaitable: list[type] = []
 
 
@@ -18,15 +25,22 @@ def register_unawaitable(kind: type) -> None:
     _unawaitable.append(kind)
 
 
-def explain_await(error: BaseException | None) -> None:
+def explain_await(error: BaseException | None, *, is_blocking: bool = False) -> None:
     """Add a note with the right form to Python's error for a wrong or missing `await`.
 
     covey's objects have no `__await__` that raises, because other libraries await whatever has that method.
+
+    Args:
+        error: the exception that ends a block or a program.
+        is_blocking: whether the block is that of an object of `covey.blocking`.
     """
     if not isinstance(error, TypeError | AttributeError):
         return
-    note = _note_for(str(error))
-    if note and note not in getattr(error, "__notes__", ()):
+    is_blocking_mistake = is_blocking and re.search(_NOT_ASYNCHRONOUS, str(error))
+    note = _BLOCKING_FORM if is_blocking_mistake else _note_for(str(error))
+    # The innermost block knows best which API was used, so its note stays the only one.
+    is_explained = any("`await`" in earlier for earlier in getattr(error, "__notes__", ()))
+    if note and not is_explained:
         error.add_note(note)
 
 
