@@ -18,13 +18,12 @@ PROGRAM = """
 from typing import Any, assert_type
 import covey
 import covey.blocking
-from covey import security
 
-keys = security.CurveKeys.generate()
-covey.Sub(security=security.CurveClient(keys, ""))
-covey.Pub(security=security.CurveServer(keys))
-covey.Pub(security=security.PlainServer())
-covey.blocking.Sub(security=security.SealedGroup("lab"))
+keys = covey.CurveKeys.generate()
+covey.Sub(security=covey.CurveClient(keys, ""))
+covey.Pub(security=covey.CurveServer(keys))
+covey.Pub(security=covey.PlainServer())
+covey.blocking.Sub(security=covey.SealedGroup("lab"))
 
 covey.Node.from_environment(mesh="lab", secret=None)
 covey.Node.from_environment(mseh="lab")  # type: ignore[call-arg]
