@@ -315,7 +315,8 @@ class BalancedSender(Sender):
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Queue many messages, each bytes-like or a sequence of frames; return how many were queued.
 
-        If a message is invalid or an iterator raises an error, the earlier messages stay queued.
+        If a message is invalid or an iterator raises an error, the earlier messages stay queued. A generator's messages
+        are queued one by one, so pass a list where speed matters.
 
         Cancel: the last message taken from `messages` was not queued; all earlier ones were.
         """
