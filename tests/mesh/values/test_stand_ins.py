@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, ClassVar, NotRequired, ReadOnly, Ty
 
 import msgspec
 import pytest
+import typing_extensions
 
 from covey.errors import InvalidValue
 from covey.mesh.values.codec import Encoding, check_type, decode_value, encode_value
@@ -51,8 +52,8 @@ def as_json(value):
 
 
 def with_extra_items():
-    extensions = pytest.importorskip("typing_extensions")  # `typing` has them from Python 3.15 on.
-    return extensions.TypedDict("Counts", {"name": str}, extra_items=int)
+    # `typing` has them only from Python 3.15 on.
+    return typing_extensions.TypedDict("Counts", {"name": str}, extra_items=int)
 
 
 @pytest.mark.parametrize("encode", [encode_value, as_json])
