@@ -7,7 +7,7 @@ from operator import getitem
 
 from tests.security.roster.helpers import mesh_of, save
 
-from .processes import COVEY, Row, Site, cpu_time
+from .processes import COVEY, Process, Row, Site, cpu_time
 
 _MEMBER = """
 import asyncio, covey
@@ -43,12 +43,11 @@ class _Mesh:
             }
             prefixes.append(["env", *(f"{variable}={value}" for variable, value in variables.items())])
         self._own_prefix, *others = prefixes
-        self._nodes = [
-            site.python(1 + number % (len(site.hosts) - 1), _MEMBER, prefix=prefix)
-            for number, prefix in enumerate(others)
-        ]
-        for node in self._nodes:
-            node.line()
+        self._nodes: list[Process] = []
+        for number, prefix in enumerate(others):
+            node = site.python(1 + number % (len(site.hosts) - 1), _MEMBER, prefix=prefix)
+            node.line()  # Nodes that all start at once would overload a small machine.
+            self._nodes.append(node)
 
     def run(self, *words: str) -> float:
         """Run a command on the first machine, and return its duration."""
