@@ -568,3 +568,32 @@ async def test_traffic_returns_to_a_relay_while_the_direct_path_loses_full_packe
     await asyncio.sleep(80)
     assert await traffic.addresses() == ends
     traffic.check(is_quiet=False)
+
+
+@pytest.mark.parametrize("whispers", [30, 300])
+@simulated
+async def test_a_job_that_ends_during_a_move_delivers_its_whispers(world, caplog, whispers):
+    lan = world.link(latency=0.003, bandwidth=250_000)
+    worker = await world.host("worker", lan).start_node()
+    events = worker.call(worker.node.events)
+    job = await world.host("job", lan).start_node()
+    await asyncio.sleep(10)
+    await job.run(job.node.whisper("worker", b"first"))
+    await asyncio.sleep(2)
+    for _ in range(whispers):
+        await job.run(job.node.whisper("worker", bytes(SIZE)))
+    await asyncio.sleep(0.001)
+    connections = job.node._running.connections
+    record = connections.table.peers[worker.node.uuid]
+    job.call(connections.switch, record, record.endpoint)
+    job.call(connections.process_actions)
+    await job.exit()
+
+    async def count_whispers():
+        received = 0
+        while not isinstance(event := await anext(events), covey.Exited):
+            received += isinstance(event, covey.Whisper)
+        return received
+
+    assert await worker.run(count_whispers()) == 1 + whispers
+    assert "miss the last" not in caplog.text
