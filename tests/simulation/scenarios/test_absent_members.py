@@ -1,6 +1,7 @@
 """What `test_matrix.py` does not show: for how long a lost member is named, and who may learn of an absent one."""
 
 import asyncio
+from itertools import pairwise
 
 import pytest
 
@@ -191,3 +192,24 @@ async def test_whispers_to_a_wrong_name_do_not_add_up_their_waits(world, age):
         covey.NoRoute
     }
     assert world.now - began < 3
+
+
+@pytest.mark.parametrize("send", ["shout", "whisper"])
+@simulated
+async def test_tasks_that_send_without_a_pause_stop_taking_turns_after_the_wait(world, send):
+    lan = world.link()
+    worker = await world.host("worker", lan).start_node("crew")
+    await worker.run(worker.node.join("crew"))
+    await asyncio.sleep(10)
+    worker.block(1.5)
+    job = await world.host("job", lan).start_node()
+    senders = []
+
+    async def flood(name):
+        for _ in range(50):
+            await getattr(job.node, send)("crew", b"")
+            senders.append(name)
+
+    await asyncio.gather(*(job.run(flood(name)) for name in "abc"))
+    # Each change of the sender costs an iteration of the event loop, and a write of its own.
+    assert sum(one != other for one, other in pairwise(senders)) < 10
