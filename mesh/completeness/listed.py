@@ -110,7 +110,7 @@ class ListedMembers:
         self._keep_asking()
 
     def _keep_asking(self) -> None:
-        """Ask about missing members repeatedly while the node is new, even if it is waiting for something else."""
+        """Ask about absent members repeatedly while the node is new, even if it is waiting for something else."""
         now = self._deadlines.now()
         # Keep asking for longer, because even the first round trip to a seed may outlast the usual time.
         if self._sources.is_pending:
@@ -129,7 +129,7 @@ class ListedMembers:
         self._timer.cancel()
 
     def _expected(self) -> list[int]:
-        """Return the fingerprints of the missing members: those of a census first, then those that a server listed."""
+        """Return the fingerprints of the absent members: those of a census first, then those that a server listed."""
         named = self._census.missing(self._connections.table.peers)
         listed = set(map(fingerprint, self._connections.arrivals.expected()))
         return sorted(named) + sorted(listed - named)
@@ -157,7 +157,7 @@ class ListedMembers:
         peers = [*self._connections.table.peers]
         if not (members and peers):
             return
-        # Ask one further peer, because the informants may be too new to have met the missing members.
+        # Ask one further peer, because the informants may be too new to have met the absent members.
         self._turn += 1
         for uuid in dict.fromkeys([*self._informants(), peers[self._turn % len(peers)]]):
             self._query(uuid, members[:MAX_QUERIED], now)
@@ -173,7 +173,7 @@ class ListedMembers:
         self._census.close()
 
     async def find_recipients(self, service: str, tags: Sequence[str]) -> tuple[dict[UUID, str], int]:
-        """Ask which missing members a call to all providers would go to.
+        """Ask which absent members a call to all providers would go to.
 
         Returns:
             Their names by UUID, and the number of those in the census about which nobody has answered.
@@ -272,7 +272,7 @@ class ListedMembers:
         return may_matter(claim, to_publisher=True) and self._may_subscribe(prefixes)
 
     def require(self, now: float) -> None:
-        """Keep reporting the missing members from now on, because they may lack messages with `wait=True`."""
+        """Keep reporting the absent members from now on, because they may lack messages with `wait=True`."""
         if self.are_required:
             return
         if now < self._deadlines.neighbours():
@@ -289,7 +289,7 @@ class ListedMembers:
             self._census.wanted_until = max(self._census.wanted_until, due)
 
     def refresh(self, now: float) -> None:
-        """Request a new census, because a missing member may have left, or a new peer may have one by now."""
+        """Request a new census, because an absent member may have left, or a new peer may have one by now."""
         if self._census.wants_only_subscribers or self._has_pins:
             self._ask(now)
         # Repeat a publisher's first request sooner, because its first census may be absent, or may still list the
@@ -305,7 +305,7 @@ class ListedMembers:
             announcer.transmit()
 
     def _ask(self, now: float) -> None:
-        """Ask what a few missing members subscribe to, and whether they are evasive."""
+        """Ask what a few absent members subscribe to, and whether they are evasive."""
         if now < max(self._deadlines.started_at + _FIRST_QUERY, self._asked_at + self._interval):
             return
         missing = self._expected()

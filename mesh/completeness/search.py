@@ -40,7 +40,7 @@ _SEARCH_ROUNDS = 3
 """The rounds of a search, because datagrams may be lost. Counting time instead would fail if this node blocks too."""
 _RETRY = 0.085
 _INTERVAL = 0.5
-"""The rounds of a search are `_RETRY` seconds apart while a missing member has not been reported as busy yet, and
+"""The rounds of a search are `_RETRY` seconds apart while an absent member has not been reported as busy yet, and
 `_INTERVAL` seconds once all have been."""
 _CROWD = 25
 """With more peers than this, `_RETRY` and `_INTERVAL` grow in proportion, because the peers may all be asking about the
@@ -57,7 +57,7 @@ BRIEF_BLOCK = 0.3
 SILENT_AFTER = 1.75
 """Seconds of silence after which a neighbour has ignored a ping."""
 _ANYBODY = -1
-"""A pseudo-fingerprint that stands for the missing members that nobody has named."""
+"""A pseudo-fingerprint that stands for the absent members that nobody has named."""
 
 
 class Search:
@@ -169,7 +169,7 @@ class Search:
         return is_supported and self._connections.config.settle > 0
 
     def _sought(self, suspects: set[int]) -> set[int]:
-        """Return those of the missing members' fingerprints for which a search is under way."""
+        """Return those of the absent members' fingerprints for which a search is under way."""
         return {suspect for suspect in suspects if self._round <= self._last_rounds.get(suspect, -1)}
 
     def _search_unasked(self) -> None:
@@ -180,7 +180,7 @@ class Search:
             self.run()
 
     def _ask(self) -> None:
-        """Start a round of the search: send a roll call, and ask a few peers about the missing members."""
+        """Start a round of the search: send a roll call, and ask a few peers about the absent members."""
         now = self._deadlines.now()
         previous = self._round
         self._round += 1

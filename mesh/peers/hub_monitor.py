@@ -80,11 +80,11 @@ class HubMonitor(SwitchListener):
             return
         if (record := self._table.peers.get(member)) is not None:
             self._detector.hung_up(record, self._clock())
-        elif self._is_unmet(member):
-            self._detector.hung_up_unmet(member, self._clock())
+        elif self._is_absent(member):
+            self._detector.hung_up_absent(member, self._clock())
         self._host.flush()
 
-    def _is_unmet(self, member: UUID) -> bool:
+    def _is_absent(self, member: UUID) -> bool:
         """Whether this hub has forwarded for a member that is no peer, and has not just exited."""
         if member in self._table or member not in self._served:
             return False
@@ -95,7 +95,7 @@ class HubMonitor(SwitchListener):
 
     def report_to_clients(self, uuid: UUID, suspicion: Suspicion, recipients: Sequence[UUID]) -> list[UUID]:
         """Send a report over TCP to the recipients that this hub forwards for; return the other recipients."""
-        if self._is_unmet(uuid) and self._datagrams.is_client(uuid):
+        if self._is_absent(uuid) and self._datagrams.is_client(uuid):
             return []  # The member has reconnected since the report was planned.
         monitored = {record.uuid for record in self._detector.ring.hub_clients}
         if monitored.isdisjoint(recipients):

@@ -123,7 +123,7 @@ class Newcomers:
         """Return the unconnected members that may subscribe to a topic with recent `wait=True` messages."""
         missing = self._recipients.missing()
         wanting = (uuid for uuid in missing if any(self._host.may_want(uuid, name) for name in self._topics))
-        return {*wanting, *self._recipients.unheard(self._topics), *self._host.busy_subscribers(self._topics)}
+        return {*wanting, *self._recipients.evasive(self._topics), *self._host.busy_subscribers(self._topics)}
 
     def _is_unconnected(self, uuid: UUID) -> bool:
         """Return whether a peer has neither connected nor ended its subscriptions."""

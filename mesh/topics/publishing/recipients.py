@@ -149,7 +149,7 @@ class Recipients:
         is_solicited_peer = session is not None and session.solicited_at > 0 and self._host.is_peer(uuid)
         return is_solicited_peer or self._host.is_subscribing(uuid)
 
-    def unheard(self, topics: Collection[str]) -> list[UUID]:
+    def evasive(self, topics: Collection[str]) -> list[UUID]:
         """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
         evasive = self._host.evasive_subscribers(topics)
         return self.unconnected(uuid for uuid in evasive if uuid not in self.sessions)

@@ -121,7 +121,7 @@ class WillConfirmation:
     def _connecting(self, name: str) -> set[UUID]:
         """Return the reachable peers without a connection that have a cursor for a topic, or unknown patterns."""
         recipients = self._recipients
-        unconnected = recipients.missing(includes_away=True) + recipients.unheard([name])
+        unconnected = recipients.missing(includes_away=True) + recipients.evasive([name])
         # A peer that has connected in the meantime is worth waiting for again.
         self._unreachable.intersection_update(unconnected)
         concerned = self._concerned(name)
@@ -181,7 +181,7 @@ class WillConfirmation:
         lacking = [
             uuid for uuid in unconnected if uuid in self._unreachable or not self._host.is_responsive(uuid)
         ]
-        return self._recipients.unheard([name]) + lacking
+        return self._recipients.evasive([name]) + lacking
 
     def _is_still_lacking(self, uuid: UUID) -> bool:
         if not self._host.knows(uuid):

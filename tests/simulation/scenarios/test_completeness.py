@@ -51,7 +51,7 @@ async def test_a_census_ends_the_wait_at_once(world, count, secret):
     new = await world.host("new", lan).start_node(secret=secret)
     assert await settle(world, new) < 0.05
     assert len(names(new)) == count
-    assert await ask(new, lambda found: (found.is_complete, found.missing())) == (True, [])
+    assert await ask(new, lambda found: (found.is_complete, found.why_incomplete())) == (True, [])
 
 
 @simulated
@@ -117,7 +117,7 @@ async def test_a_member_that_has_died_is_waited_for_only_until_the_others_notice
     new = await world.host("new", lan).start_node()
     await settle(world, new)
     assert names(new) == ["m1", "m2"]
-    assert await ask(new, lambda found: found.missing()) == []
+    assert await ask(new, lambda found: found.why_incomplete()) == []
 
 
 @simulated
@@ -191,7 +191,7 @@ async def test_discovery_is_incomplete_until_a_seed_has_answered(world, is_plugg
     new = await world.host("new", world.link(routed=True)).start_node(seeds="seed")
     assert await settle(world, new) < 3.2
     await asyncio.sleep(60)
-    assert await ask(new, lambda found: (found.is_complete, found.missing())) == (
+    assert await ask(new, lambda found: (found.is_complete, found.why_incomplete())) == (
         False,
         ["no seed or hub has answered at seed:5670"],
     )
