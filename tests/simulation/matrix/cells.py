@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import tempfile
+from contextvars import copy_context
 from functools import cache, partial
 from itertools import product
 from pathlib import Path
@@ -138,6 +139,7 @@ class Cell(logging.Handler):
             self.reports.append(text)
 
     async def play(self):
+        self._context = copy_context()
         await self._start_members()
         job = await self._start("job") if self.was_met else None
         await asyncio.sleep(20 if self.was_met else 12 + self.world.random.random())
@@ -225,6 +227,14 @@ class Cell(logging.Handler):
 
     def kill_worker_after(self, seconds):
         self._schedule(seconds, self.worker.kill)
+
+    def restart_worker_after(self, seconds):
+        async def restart():
+            await asyncio.sleep(seconds)
+            self.worker.kill()
+            self.worker = await self._start("worker", self._row.role)
+
+        self._restart = asyncio.create_task(restart(), context=self._context.copy())
 
     def _schedule(self, seconds, action):
         self.world.loop.schedule(self.world.loop.now + seconds, action)

@@ -92,6 +92,12 @@ async def upload_to_dying(cell, node):
     return await upload(cell, node)
 
 
+@row(roles.subscriber, who=("needed",), states=BUSY_STATES, meetings=("met",), begins_state=True)
+async def upload_to_restarting(cell, node):
+    cell.restart_worker_after(3)
+    return await upload(cell, node)
+
+
 @row(roles.subscriber, who=("needed",), states=("well",), meetings=("met",), begins_state=True)
 async def upload_to_leaving(cell, node):
     await node.wait_subscribed("jobs/done")
