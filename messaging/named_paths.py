@@ -236,7 +236,8 @@ class NamedPaths:
     def _on_timer(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(_CHECK_INTERVAL, self._on_timer)
         with contained("the connections of a named socket"):
-            if any(path.is_suspended for path in self._paths.values()):
+            # The node reports no change of trust to a socket that has withdrawn its name, but is still sending.
+            if any(path.is_suspended or pipe.leaving for pipe, path in self._paths.items()):
                 self._connections.recheck()
             else:
                 self.check()

@@ -7,7 +7,7 @@ import pytest
 import covey
 from tests.security.roster.helpers import mesh_of, remove, save
 from tests.simulation import simulated
-from tests.simulation.scenarios.test_named_sockets import End, either_end_binds
+from tests.simulation.scenarios.test_named_sockets import NAME, End, either_end_binds
 from tests.simulation.scenarios.test_new_secret import collect
 
 pytestmark = pytest.mark.integration
@@ -23,9 +23,14 @@ class Members:
         names = ("office", "cellar", "laptop")
         self._listings = dict(zip(names, mesh_of(*names), strict=True))
 
-    async def start(self, name, kind, *, binds):
-        secret = covey.Secret.load(save(self._listings[name], self.folder / name))
-        end = await End.start(self._world.host(name, self._lan), kind, binds=binds, node={"secret": secret})
+    async def start(self, name, kind, *, binds, **options):
+        """Start a program. The machine "copy" has only the laptop's secret, and so never learns of a removal."""
+        if name == "copy":
+            secret = covey.Secret.read(self._listings["laptop"].roster.secret, "a copy")
+        else:
+            secret = covey.Secret.load(save(self._listings[name], self.folder / name))
+        host = self._world.host(name, self._lan)
+        end = await End.start(host, kind, binds=binds, node={"secret": secret}, **options)
         await asyncio.sleep(3)
         return end
 
@@ -114,11 +119,15 @@ async def test_work_waits_for_a_successor_of_the_only_worker(world, tmp_path, se
     assert cellar.numbers == sent
 
 
+@pytest.mark.parametrize("had_removal", [False, True])
 @simulated
-async def test_a_secret_that_is_replaced_by_hand_lets_the_sender_queue_at_once(world, tmp_path):
+async def test_a_secret_that_is_replaced_by_hand_lets_the_sender_queue_at_once(world, tmp_path, had_removal):
     members = Members(world, tmp_path)
     office = (await members.start("office", covey.Pull, binds=True)).collect()
     cellar = await members.start("cellar", covey.Push, binds=False)
+    if had_removal:
+        await members.remove_laptop(office)
+        await asyncio.sleep(15)
     secret = covey.Secret(bytes(32))
     secret.save(tmp_path / "office" / "secret", overwrite=True)
     while not office.has_disconnected:
@@ -143,3 +152,39 @@ async def test_the_last_words_of_a_removed_machine_are_discarded(world, tmp_path
     await members.remove_laptop(office)
     await asyncio.sleep(120)
     assert [message.value for message in messages] == ["online"]
+
+
+@pytest.mark.promise("removal")
+@simulated
+async def test_connecting_again_does_not_end_a_suspension(world, tmp_path):
+    members = Members(world, tmp_path)
+    office = await members.start("office", covey.Push, binds=False)
+    worker = (await members.start("copy", covey.Pull, binds=True)).collect()
+    office.process.call(setattr, office.socket, "linger", -1)
+    before = await office.send(1)
+    await members.remove_laptop(office)
+    await office.send(1)
+    await office.process.run(office.socket.disconnect(NAME))
+    await office.process.run(office.socket.connect(NAME))
+    await asyncio.sleep(15)
+    assert worker.numbers == before
+
+
+@pytest.mark.promise("removal")
+@either_end_binds
+@pytest.mark.parametrize("name", ["cellar", "copy"])
+@simulated
+async def test_a_closing_socket_sends_its_backlog_only_to_a_member(world, tmp_path, sender_binds, name):
+    members = Members(world, tmp_path)
+    office = await members.start("office", covey.Push, binds=sender_binds)
+    worker = await members.start(name, covey.Pull, binds=not sender_binds, rcvhwm=1)
+    sent = await office.send(3, size=500_000)
+    closing = office.process.run(office.socket.close(30_000))
+    await asyncio.sleep(1)
+    assert not closing.done()
+    await members.remove_laptop(office)
+    await asyncio.sleep(1)
+    worker.collect()
+    unsent = await closing
+    await asyncio.sleep(5)
+    assert (worker.numbers == sent, unsent == 0) == (name == "cellar",) * 2
