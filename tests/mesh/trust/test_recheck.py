@@ -144,6 +144,12 @@ class Traffic:
         return {kind for (kind, who), newest in self.arrived.items() if who == name and newest >= number}
 
 
+async def leave_as_cancelled(lifetime):
+    with suppress(asyncio.CancelledError):
+        async with lifetime:
+            raise asyncio.CancelledError
+
+
 @asynccontextmanager
 async def running(members, loopback, options):
     """Yield the members' nodes, the stacks that close them, and a `Traffic`."""
@@ -156,6 +162,8 @@ async def running(members, loopback, options):
             nodes[name] = await lifetimes[name].enter_async_context(
                 with_timings(node, certificate_check=0.05)
             )
+        # After a normal end, the target would wait a minute for the members that refuse its last messages.
+        stack.push_async_callback(leave_as_cancelled, lifetimes["target"])
         try:
             yield nodes, lifetimes, Traffic(stack, tasks)
         finally:
