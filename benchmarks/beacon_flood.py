@@ -7,8 +7,6 @@ Meanwhile the members whisper to each other, and another member joins. The outpu
 happen (exits, or nodes that were never started), memory use, and what became of the datagrams.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -7,8 +7,6 @@ nothing of each other, and call at random times, which are the same for all prog
 ideal first-in, first-out queue with the measured arrivals and durations. Only covey encrypts.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import heapq

@@ -11,8 +11,6 @@ change   CPU time of an agent for one changed offer and the next DNS answer, amo
 leave    seconds until a server is gone from DNS, in a mesh of --nodes nodes
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -7,8 +7,6 @@ between the commands, and the table has their medians. Two short programs follow
 publishes once, next to an unencrypted zenoh peer, and one request on a blocking REQ socket, next to pyzmq.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

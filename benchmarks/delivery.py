@@ -6,8 +6,6 @@ At the first wrong message, it prints the message and exits with status 1. The s
 as far as the kernel's timing allows. `tests/messaging/test_delivery.py` is a short version.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

@@ -6,8 +6,6 @@ One process writes the records of fictitious nodes to an etcd on loopback. A fol
 watches while some change or disappear, and reconnects after etcd is killed and restarted.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -14,8 +14,6 @@ connections that it made while the mesh was small. With --idle, it is twenty sec
 first queries for fifteen. The exit status is 1 if a program does not get that far.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

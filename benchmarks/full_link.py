@@ -9,8 +9,6 @@ with its age then. Only covey encrypts. zenoh blocks instead of dropping, and gi
 That priority does not reach into the kernel's send buffer, so "zenoh-small-buffer" also limits that buffer.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import importlib

@@ -5,8 +5,6 @@
 The count excludes TCP and ZMTP, whose headers and heartbeats add a constant amount per member.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from tests.discovery.gossip.network import seed_traffic_at_rest

@@ -11,8 +11,6 @@ has doubled its memory.
 The default run takes hours, because working jobs wait for killed ones. `README.md` here has options for minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -4,8 +4,6 @@ It prints the CPU time of a program that starts a node, as a ratio to a host wit
 that one iteration of the event loop takes while containers come and go. It changes the network that it runs in.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

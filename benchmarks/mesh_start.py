@@ -10,8 +10,6 @@ rotating order. A round lasts from the start of the first process until the last
 `--after-imports`, it starts at a common moment when all processes have finished their imports.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -9,8 +9,6 @@ Prints medians. The broker's CPU time per delivery is the figure to trust on a b
 the clients, which share the machine with the broker.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

@@ -9,8 +9,6 @@ than 20 MB after the first quarter. The hosts are network namespaces (root or us
 network is never used.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -7,8 +7,6 @@ of the rounds. One client whispers to the other as fast as it can read; topics w
 because the hosts are one machine. Prints the median rates and the seed's CPU load.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

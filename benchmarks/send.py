@@ -44,8 +44,6 @@ A second table has one figure for each of these cases. They have their own sizes
 last three cases are for covey alone. `--scale` multiplies the bytes and the files of all cases in this table.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -6,8 +6,6 @@ The exit status is 1 if covey is slower than libzmq at any size. Both ends share
 ratios are meaningful. On a machine with TIPC, run `covey bench tipc --size SIZE` directly.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -16,8 +16,6 @@ The attacker competes with the members for CPU time on the same machine, so its 
 `--strength` multiplies them, and the attacker's CPU load is printed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -30,8 +30,6 @@ and other iterators. `logs.py` keeps log handlers out of the loop, and `coroutin
 `socket.py` and `poll.py` also serve the pyzmq backend.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import covey

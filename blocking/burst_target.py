@@ -4,8 +4,6 @@ A message joins a batch only if sending it alone would neither fail nor wait. So
 and counts towards the high-water marks. All methods must be called in the socket's event loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import cast
 

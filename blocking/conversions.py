@@ -3,8 +3,6 @@
 Programs that have only sockets do not import this module.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Iterator
 from functools import partial

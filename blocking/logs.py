@@ -6,8 +6,6 @@ or the application's in a finalizer. A record factory is the only hook that sees
 diverts them.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

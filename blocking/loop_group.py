@@ -1,7 +1,5 @@
 """Lets one thread run several event loops for a long time, as a proxy of the pyzmq backend does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from math import inf

@@ -1,7 +1,5 @@
 """Waiting for several sockets and file descriptors at once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from math import inf

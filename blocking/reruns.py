@@ -4,8 +4,6 @@ A program may attach any number of callbacks to one pattern, so their names alon
 addition. A callback replaces only one that an earlier *run* attached: another execution of top-level code.
 """
 
-from __future__ import annotations
-
 import gc
 import inspect
 import re

@@ -8,8 +8,6 @@ The C handler also writes the signal's number to the wakeup descriptor. covey's 
 thread with a harmless signal until that has run its handlers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

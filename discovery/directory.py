@@ -4,8 +4,6 @@ It does no I/O: it receives sightings and returns changes. Sightings can be forg
 records, except those of nodes that the owner marked with `node_connected`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping

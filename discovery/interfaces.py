@@ -7,8 +7,6 @@ the names or addresses given with `--interface`. They can select any interface, 
 Of the pinned interfaces, those that are available are used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from covey.errors import InterfaceError

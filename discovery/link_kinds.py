@@ -1,7 +1,5 @@
 """Tells what kind of link leads to a host, so that traffic can take the best one."""
 
-from __future__ import annotations
-
 import enum
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ another link only if its socket is bound to it, at each end whose routes miss it
 even the datagrams.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from covey.system.interface_lookup import list_interfaces, route_source

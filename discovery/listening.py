@@ -3,8 +3,6 @@
 Such a listener never uses the wildcard address, not even while its interfaces have no address.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

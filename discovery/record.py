@@ -1,7 +1,5 @@
 """The result of decoding a datagram, tuple or stored record: a node, or why it is ignored."""
 
-from __future__ import annotations
-
 import enum
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Endpoints of seeds, which are gossip hubs on a known port."""
 
-from __future__ import annotations
-
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 

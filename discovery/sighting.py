@@ -1,7 +1,5 @@
 """Sightings: a discovery backend's report that a node is at an endpoint, or has said goodbye."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Detects that the machine was suspended, by comparing two clocks, only one of which advances during suspend."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

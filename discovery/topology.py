@@ -4,8 +4,6 @@ Linux reports each device's kind, its master and its routes. Names decide only w
 systems, for Open vSwitch and some hypervisors, and for a veth that is no port of a bridge.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Generates the table of socket options: `python -m docs.option_table > docs/sockets/options.md`."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

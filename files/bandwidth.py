@@ -1,7 +1,5 @@
 """Limits what a sender puts on its link."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

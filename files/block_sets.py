@@ -1,7 +1,5 @@
 """Sets of block numbers as the bits of an integer. A transfer may have millions, so each function makes few copies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 SEGMENT = 8192

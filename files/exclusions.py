@@ -1,7 +1,5 @@
 """Reads the patterns of `--exclude`, which both ends of a transfer apply."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

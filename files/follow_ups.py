@@ -1,7 +1,5 @@
 """Decides which receivers a sender that stays need not serve again yet. This does no I/O, and reads no clock."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Plans the steps of an update, and checks that each is possible. Everything here blocks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Remembers the hashes of a tree's files, so that a transfer reads only those that have changed. Everything blocks."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

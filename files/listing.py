@@ -1,7 +1,5 @@
 """Lists what a receiver has under one name, without what a transfer must leave alone. Everything here blocks."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """The list of what a transfer contains, with the rules that keep it inside its one name."""
 
-from __future__ import annotations
-
 import hashlib
 from bisect import bisect_right
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The machines that a sender knows of, and their results. This does no I/O, and reads no clock."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final, Literal
 from uuid import UUID

@@ -3,8 +3,6 @@
 A *pace* is the seconds that a MiB takes in one job. A *relay* is a receiver that passes blocks on.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """Reads what a sender sends."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Sequence

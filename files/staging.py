@@ -1,7 +1,5 @@
 """Builds what has changed beside the old version, under the same paths. Everything here blocks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """What a receiver stores for itself, in the folder `.covey` of its inbox. Everything here blocks."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Lists, hashes, reads and removes trees of files. Everything here blocks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -3,8 +3,6 @@
 The journal is written before the first step, so the next start completes an update that a crash has interrupted.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

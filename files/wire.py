@@ -1,7 +1,5 @@
 """The names and messages of a transfer."""
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum
 from typing import Annotated, Final, Literal

@@ -1,7 +1,5 @@
 """Runs the disk operations of a transfer in order, and notices when they hang."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

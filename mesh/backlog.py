@@ -1,7 +1,5 @@
 """How much of what was written to a connection has reached the peer's machine."""
 
-from __future__ import annotations
-
 from covey.messaging.pipe import Pipe
 from covey.transports.stream import StreamLink
 

@@ -1,7 +1,5 @@
 """Mesh events: peers and their messages, TIPC cluster changes, and refused access."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from typing import TypeAlias

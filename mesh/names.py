@@ -1,7 +1,5 @@
 """Turns the names of machines and tags into DNS labels and identifiers, and keeps different ones apart."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Iterable

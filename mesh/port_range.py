@@ -1,7 +1,5 @@
 """The range from which nodes and commands take their ports, so that a firewall needs to open no others."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

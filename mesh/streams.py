@@ -1,7 +1,5 @@
 """Fans events out to several readers. A full queue drops its oldest events and counts them."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections import deque

@@ -4,8 +4,6 @@ The data in flight is limited by its round-trip time and not by the local socket
 router or a relay.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import takewhile
 from math import inf

@@ -1,7 +1,5 @@
 """Bulk writes for the sockets that choose their receivers by a message's first frame: a topic, a group or an id."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """A socket's connection events (`async for event in sock.events()`) and its counters."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

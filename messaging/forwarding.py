@@ -3,8 +3,6 @@
 It never waits. `covey.proxy` drives it from tasks, and the pyzmq backend from a thread that polls several event loops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from struct import Struct

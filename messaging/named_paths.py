@@ -13,8 +13,6 @@ A removal changes the secret, so no peer is permitted until its node has proved 
 would lose messages, so they are suspended meanwhile. Those of the removed machine never resume, and are closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Sequence

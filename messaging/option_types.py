@@ -1,7 +1,5 @@
 """Socket options as a `TypedDict`, for editors and type checkers. Not used at run time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """PAIR: two sockets that are connected only to each other (RFC 31)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .pipe import Pipe

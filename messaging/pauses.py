@@ -1,7 +1,5 @@
 """Waits for events, and looks now and then for the changes that no event reports."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from math import inf

@@ -1,7 +1,5 @@
 """Forwards messages between two sockets, for brokers, forwarders and streamers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, cast

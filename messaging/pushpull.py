@@ -1,7 +1,5 @@
 """PUSH and PULL: distributing and collecting messages (RFC 30)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .receiving import Receiver

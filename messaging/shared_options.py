@@ -1,7 +1,5 @@
 """Options shared by several socket types: keeping only the newest message, and automatic messages to or about peers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from covey.options import Option

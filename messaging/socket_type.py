@@ -1,7 +1,5 @@
 """The hooks that a socket type overrides: how it appears to peers, and how it reacts when pipes come and go."""
 
-from __future__ import annotations
-
 import socket as system
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Matches a message's topic against subscribers' prefixes."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from covey.errors import ProtocolError

@@ -1,7 +1,5 @@
 """Event loop helpers for sockets: wait queues, cooperative yielding and background tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator

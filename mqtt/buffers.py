@@ -5,8 +5,6 @@ they are full, messages wait in the sessions, where one copy serves all subscrib
 they delay others by not reading, or if the buffers keep growing anyway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The connection of one MQTT client."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """The topics below `$SYS` that describe a broker, using mosquitto's names, which dashboards expect."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from importlib.metadata import version

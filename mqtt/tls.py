@@ -1,7 +1,5 @@
 """TLS settings of the broker, the HTTP API and the bridge, and a machine's self-signed certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -4,8 +4,6 @@ asyncio's own TLS allocates 256 KiB for each connection, and does the handshake 
 address or learn why it failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ssl

@@ -1,7 +1,5 @@
 """ROS 2 bags: folders of MCAP files, with a metadata file that lists them in order."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

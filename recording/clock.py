@@ -1,7 +1,5 @@
 """A clock for arrival times that is unaffected by changes to the system clock."""
 
-from __future__ import annotations
-
 import time
 
 from covey.system.suspend_clock import boot_counter

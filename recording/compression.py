@@ -1,7 +1,5 @@
 """Decompression of chunks, messages and files. The libraries are installed with the `mcap` package."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from io import BufferedReader
 from typing import Any, BinaryIO, cast

@@ -4,8 +4,6 @@ Text, JSON, and MessagePack that JSON can represent without loss are stored as J
 are wrapped as `{"value": ...}`. Everything else is stored unchanged.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Any
 

@@ -20,8 +20,6 @@ A single write could do both, but it would have to span the whole chunk. Linux s
 process is killed, so a busy recorder would often lose its index.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from array import array

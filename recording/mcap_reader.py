@@ -5,8 +5,6 @@ Indexed files are read in time order and others sequentially, with only a few ch
 and reads files without an index into memory.
 """
 
-from __future__ import annotations
-
 import zlib
 from bisect import bisect_left
 from collections.abc import Callable, Iterator

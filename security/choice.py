@@ -4,8 +4,6 @@ The server waits for the mechanism in the client's greeting, and then replies wi
 while there are guests, so that an attacker on the network cannot downgrade members to it.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, NoReturn, cast

@@ -6,8 +6,6 @@
     metadata  = *property
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from struct import Struct
 

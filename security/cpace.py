@@ -11,8 +11,6 @@ Timing must not reveal the generator, which depends on the code. libsodium's map
 but its conversion to Curve25519 does not. So only the share is converted, which is public.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from hashlib import sha512
 

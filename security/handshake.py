@@ -1,7 +1,5 @@
 """Logic common to all handshakes: one expected command at a time, refusals, and the authenticator's verdict."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """HKDF key derivation (RFC 5869)."""
 
-from __future__ import annotations
-
 import hmac
 
 _DIGEST_SIZE = 32

@@ -1,7 +1,5 @@
 """Reads and writes key files."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import errno

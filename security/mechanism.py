@@ -18,8 +18,6 @@ None. In AUTHENTICATING, it passes `authentication_request` to its authenticator
 - in READY and FAILED, `next_command` may still return one last body (READY, ERROR).
 """
 
-from __future__ import annotations
-
 import enum
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence

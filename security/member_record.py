@@ -3,8 +3,6 @@
 Every node reads this file at its start, so the list stays encoded here. `roster/` interprets it.
 """
 
-from __future__ import annotations
-
 import binascii
 import os
 from contextlib import suppress

@@ -12,8 +12,6 @@ record, its storage location. Everything but the magic looks random: an outsider
 but not which mesh, node or port.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from struct import Struct

@@ -1,7 +1,5 @@
 """NULL: no protection; both ends send their metadata (RFC 37, section "The NULL Security Mechanism")."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar
 

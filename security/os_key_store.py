@@ -1,7 +1,5 @@
 """Secrets in the operating system's key store, if the `keyring` package is installed."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from typing import Any
 

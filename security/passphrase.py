@@ -5,8 +5,6 @@
     argon2id$operations$KiB$salt$sealed        salt: 16 bytes, sealed: nonce(24) ciphertext tag(16), in hex
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Final

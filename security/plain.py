@@ -8,8 +8,6 @@
     server -> client   READY     metadata
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import ClassVar, NoReturn
 

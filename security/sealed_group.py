@@ -11,8 +11,6 @@ caller must send what these functions and `take` return to the members, over cha
 authenticated. `covey.Node.sealed_group` does all that.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from typing import NoReturn

@@ -1,7 +1,5 @@
 """Scrubs local variables from tracebacks, so that crash reports cannot reveal keys and passphrases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from traceback import clear_frames

@@ -1,7 +1,5 @@
 """Z85, which encodes four bytes as five characters (RFC 32), and a check for the canonical encoding of public keys."""
 
-from __future__ import annotations
-
 import struct
 
 _ALPHABET = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#"

@@ -1,7 +1,5 @@
 """Parses ZPL, the ZeroMQ Property Language (RFC 4), in which certificates are written."""
 
-from __future__ import annotations
-
 import re
 
 _TAB_WIDTH = 4

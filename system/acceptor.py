@@ -4,8 +4,6 @@ asyncio's own servers are not used. On Windows, they close their port for good i
 it is accepted, and nowhere do they raise the limit of open files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

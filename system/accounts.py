@@ -1,7 +1,5 @@
 """User accounts and groups, and the user behind sudo. Windows has none of these."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """OS-specific advice for error messages."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

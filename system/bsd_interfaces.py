@@ -4,8 +4,6 @@ ifaddr reports the addresses, netifaces the default routes, and the system the f
 be used: on macOS, it leaks memory with each call, and crashes the process if no descriptor is free.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

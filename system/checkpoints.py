@@ -1,7 +1,5 @@
 """Copies an SQLite journal into its database once that is idle, so that a copy of the one file is a backup."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Iterator

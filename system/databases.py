@@ -1,7 +1,5 @@
 """Opens and repairs the SQLite files of keepers and brokers. All functions block."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

@@ -4,8 +4,6 @@ Linux can send or receive a *run* of equal-sized datagrams in one system call (U
 errors and arrival timestamps. On other systems, these functions handle single datagrams or return "unknown".
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

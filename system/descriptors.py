@@ -5,8 +5,6 @@ cannot handle higher numbers, and child processes inherit it. So covey raises it
 then moves its own sockets above 1024, which leaves the remaining low numbers to the application.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -4,8 +4,6 @@ That user can replace any part of a path with a link at any moment. So a path is
 everything else is done relative to the open folder. Another user's link is followed only to that user's own files.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

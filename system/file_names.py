@@ -1,7 +1,5 @@
 """Derives file names from user-chosen strings, such as mesh names."""
 
-from __future__ import annotations
-
 import re
 import sys
 from typing import Final

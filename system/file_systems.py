@@ -1,7 +1,5 @@
 """Operations on whole trees of files that differ between systems: flushing, mounts, times and locks."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -4,8 +4,6 @@ The thread compares what `stat` reports, which also works behind symbolic links 
 may be halfway through writing, so a change is reported only once two consecutive looks agree.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

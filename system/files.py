@@ -1,7 +1,5 @@
 """Portable file operations: creation, atomic replacement, flushing and locking."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Notices changes in a folder at once and without frequent looks, where Linux reports them with inotify."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

@@ -4,8 +4,6 @@ gevent's queues and sockets belong to one thread. So the application's code runs
 covey's own background work in native threads (`util/native.py`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from importlib import import_module

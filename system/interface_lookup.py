@@ -3,8 +3,6 @@
 Linux reports each interface's kind and its place among the others. macOS and Windows report less.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Describes a network interface, in Linux's terms."""
 
-from __future__ import annotations
-
 import sys
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, ip_address

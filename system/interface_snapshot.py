@@ -5,8 +5,6 @@ arrive on one socket. Every loop with a subscriber watches that socket, so a loo
 systems are polled. Without a subscriber, no descriptor stays open, and each caller asks the system itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Reports changes of the process's snapshot of the network interfaces, once per burst."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Self

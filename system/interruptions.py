@@ -1,7 +1,5 @@
 """Lets Ctrl-C and SIGTERM end a wait, although the program's own handlers raise nothing and cancel nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Callable

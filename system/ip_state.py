@@ -1,7 +1,5 @@
 """What Linux knows about IP beyond the list of interfaces. Other systems report nothing."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 

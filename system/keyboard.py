@@ -1,7 +1,5 @@
 """Reads single keystrokes, without waiting for Enter, while the program owns the terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import os

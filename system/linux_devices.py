@@ -1,7 +1,5 @@
 """Linux's network devices and their addresses, as netlink describes them (rtnetlink(7))."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

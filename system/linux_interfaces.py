@@ -1,7 +1,5 @@
 """Lists and follows Linux's network interfaces over netlink. In a sandbox that forbids it, ioctls list them."""
 
-from __future__ import annotations
-
 import array
 import errno
 import fcntl

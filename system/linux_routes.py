@@ -1,7 +1,5 @@
 """What Linux's routes say about interfaces (RTM_GETROUTE in rtnetlink(7))."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from struct import Struct

@@ -1,7 +1,5 @@
 """Lists the listening TCP ports on Linux by sock_diag(7), without connecting to them."""
 
-from __future__ import annotations
-
 import socket
 from struct import Struct
 

@@ -1,7 +1,5 @@
 """Anonymous shared memory between two local processes (Linux only)."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -1,7 +1,5 @@
 """Linux's tables of neighbours on a link, which all containers of a machine share. A full table drops packets."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from struct import Struct

@@ -12,8 +12,6 @@
 All integers are in host byte order. Source: linux/netlink.h.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

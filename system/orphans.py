@@ -1,7 +1,5 @@
 """Reaps the orphans that become children of process 1, as the first process of a container must."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

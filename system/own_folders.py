@@ -1,7 +1,5 @@
 """Finds the two folders in which covey stores this user's files: one for memberships, and one for state."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

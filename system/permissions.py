@@ -1,7 +1,5 @@
 """Checks that other users can neither read secrets nor replace trusted files."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,7 +1,5 @@
 """Checks whether a TCP port accepts connections, at the least cost for both ends."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

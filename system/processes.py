@@ -1,7 +1,5 @@
 """Starts programs in a process group of their own, never through a shell, and terminates them with their children."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

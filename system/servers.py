@@ -1,7 +1,5 @@
 """TCP servers for asyncio's protocols and streams, which accept through `Acceptor`."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

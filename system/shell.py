@@ -1,7 +1,5 @@
 """Quotes and splits command lines by the rules of this system."""
 
-from __future__ import annotations
-
 import re
 import sys
 

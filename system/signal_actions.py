@@ -5,8 +5,6 @@ A signal has two handlers: the system calls a C function, and if that is Python'
 `signal.getsignal` cannot see that function, and `signal.signal` removes it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

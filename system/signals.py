@@ -1,7 +1,5 @@
 """Turns signals into the cancellation of a program's main task, and tells how the program is ending."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Runs programs from an event loop that cannot, such as that of `covey.blocking` or Jupyter on Windows."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine

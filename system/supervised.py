@@ -1,7 +1,5 @@
 """Runs a server with all the processes that it starts, so that none of them outlives this process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A clock that keeps running while the machine is suspended, and the steps of the wall clock that it reveals."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Portable terminal handling: encodings, background jobs and closed windows."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

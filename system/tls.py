@@ -1,7 +1,5 @@
 """Builds the TLS settings of every client."""
 
-from __future__ import annotations
-
 import ssl
 
 

@@ -1,7 +1,5 @@
 """Unix sockets: Python on Windows has none, and only Linux has abstract names."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -3,8 +3,6 @@
 Docker's `--env-file` keeps quotes, blanks and comments, and a shell keeps the carriage return of a file from Windows.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """Relates a monotonic counter to the system clock."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 ifaddr reports neither the state nor the type of an adapter.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

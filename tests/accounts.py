@@ -1,7 +1,5 @@
 """Lets a test that runs as root act as other users, which exist only in a mock of the user database."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -5,8 +5,6 @@ violation, and fails before it reaches the system. Child processes are beyond it
 be started.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

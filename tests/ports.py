@@ -1,7 +1,5 @@
 """Ports for servers whose address a test must know before they start."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The benchmarks in the repository keep running."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

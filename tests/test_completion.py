@@ -1,7 +1,5 @@
 """Tab completion, which asks `dir()`, offers what users call."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The units of docs/deployment.md are valid, and their commands run and stop as the page says."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

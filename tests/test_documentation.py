@@ -1,7 +1,5 @@
 """Everything that the documentation mentions exists: pages, names in `covey`, and commands with their options."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import importlib.util

@@ -1,7 +1,5 @@
 """Endpoints of `tcp://`, and numbers in all endpoints."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

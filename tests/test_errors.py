@@ -1,7 +1,5 @@
 """Errors keep their attributes, even across processes."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import subprocess

@@ -1,7 +1,5 @@
 """The examples run, and match their copies in the documentation."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import signal

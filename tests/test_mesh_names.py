@@ -1,7 +1,5 @@
 """Sockets that find each other by name in a mesh, in every API."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """pytest on a machine without network namespaces: a host of the test LAN on which `unshare` always fails."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """No error and no `repr` shows a password, wherever a user has put it."""
 
-from __future__ import annotations
-
 import functools
 import traceback
 

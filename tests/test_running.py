@@ -1,7 +1,5 @@
 """`covey.run`, in subprocesses."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """In CI, a test that cannot run fails, however it is skipped."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

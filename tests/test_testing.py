@@ -1,7 +1,5 @@
 """Tests of users' programs, run as users run them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """What type checkers know: what sockets yield, names, options and their values."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from annotationlib import Format, get_annotations

@@ -1,7 +1,5 @@
 """Traces a call, to measure its work independently of the machine's speed."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable

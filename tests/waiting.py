@@ -1,7 +1,5 @@
 """Wait for the state that a test asserts. The timeout is generous, because only failing tests reach it."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

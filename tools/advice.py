@@ -1,7 +1,5 @@
 """Formats errors as one line, with advice on how to fix them."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """What the commands for services share: their options, and how answers are printed."""
 
-from __future__ import annotations
-
 import click
 
 from covey.errors import CallFailed

@@ -1,7 +1,5 @@
 """Runs modules of this package as child processes, and exchanges JSON lines with them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

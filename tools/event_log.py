@@ -3,8 +3,6 @@
 A port's state is part of its service's name, so a change of it arrives as `Withdrew` and `Offered`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Reads what users provide: lines of standard input, and names of programs."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import select

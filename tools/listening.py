@@ -1,7 +1,5 @@
 """Chooses the addresses on which commands listen: loopback by default, or those of `--interface`."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

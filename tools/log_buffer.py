@@ -1,7 +1,5 @@
 """Protects a daemon from its log: lines that cannot be written are dropped and counted, and never block or raise."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

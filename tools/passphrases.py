@@ -1,7 +1,5 @@
 """Reads passphrases from a prompt, a file or a descriptor, never from the command line or the environment."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

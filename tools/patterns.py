@@ -1,7 +1,5 @@
 """What commands with topic patterns share: options, help, and a task for each pattern."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager

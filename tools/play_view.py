@@ -3,8 +3,6 @@
 This module imports rich, so import it only when drawing on a terminal.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 This module imports rich, so import it only when drawing on a terminal.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterator, Sequence

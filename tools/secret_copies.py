@@ -1,7 +1,5 @@
 """Replaces a mesh's secret wherever this machine stores it, because each copy would still let former members in."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

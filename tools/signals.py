@@ -3,8 +3,6 @@
 A stop signal cancels the command, so that every `async with` inside unwinds cleanly. A second one cancels the cleanup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Lets a command store a membership for this account or for the whole machine."""
 
-from __future__ import annotations
-
 import functools
 import os
 from contextlib import suppress

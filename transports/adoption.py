@@ -1,7 +1,5 @@
 """Adopts a listening socket that another program created, such as a service manager (the option `use_fd`)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Container
 

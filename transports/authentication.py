@@ -1,7 +1,5 @@
 """Authenticates the peer of a link by consulting the socket's authenticator."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, cast

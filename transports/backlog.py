@@ -1,7 +1,5 @@
 """Tells whether a PING waits behind our own data, in which case the missing answer says nothing about the peer."""
 
-from __future__ import annotations
-
 import socket
 
 from covey.system.sockets import COUNTS_UNACKNOWLEDGED, unacknowledged, unanswered_for

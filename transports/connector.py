@@ -1,7 +1,5 @@
 """Maintains one outgoing connection, reconnecting with exponential backoff whenever it is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Base class for multicast links, which have no handshake, no subscriptions and no requeueing."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections import deque
 

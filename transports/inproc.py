@@ -5,8 +5,6 @@ the name is bound again. Names belong to an event loop: each loop has its own na
 waits for a name of another loop causes a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -4,8 +4,6 @@ A peer's address contains its user, group and process ids, `localhost:UID:GID:PI
 passes to an authenticator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ A `Link` moves messages; its `LinkOwner` (a messaging pipe) holds the queues. Ev
 loop's thread; no method blocks.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Accepts connections at an endpoint."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 

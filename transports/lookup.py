@@ -5,8 +5,6 @@ program exits. With an unresponsive name server, that takes ten seconds or more 
 their own threads: at most `MAX_THREADS`, and one per name. Nothing waits for a cancelled lookup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

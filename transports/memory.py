@@ -6,8 +6,6 @@ for new, zeroed pages each time, which halved the throughput of an encrypted str
 the largest such block that was ever freed, so freeing a large one once is enough; its pages are never touched.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import cache
 from mmap import ACCESS_COPY, mmap

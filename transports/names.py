@@ -1,7 +1,5 @@
 """Named endpoints such as `mesh://prices`. Sockets bound to a name are discovered and then reached over TCP."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Final, Protocol

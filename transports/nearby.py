@@ -4,8 +4,6 @@ A listener also has an abstract name, which exists only in its network namespace
 protocol is the same as over TCP, so every kind of security works.
 """
 
-from __future__ import annotations
-
 import socket
 
 from covey.system.unix_sockets import is_same_user

@@ -1,7 +1,5 @@
 """Lets two protocols share a port: the first bytes of a connection tell which one it speaks."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -9,8 +9,6 @@
 Spec: RFC 48, section "UDP transport".
 """
 
-from __future__ import annotations
-
 from covey.errors import ProtocolError
 
 _LENGTHS = tuple(bytes((size,)) for size in range(256))

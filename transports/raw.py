@@ -1,7 +1,5 @@
 """Raw bytes over a stream socket, for STREAM: no greeting, no frames. It has the interface of `zmtp.connection`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from covey.errors import CoveyError

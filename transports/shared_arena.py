@@ -4,8 +4,6 @@ A frame takes the first gap that is large enough. So a steady stream reuses the 
 follows the size of the messages, although the address range is fixed.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from bisect import insort

@@ -4,8 +4,6 @@ Each connection is a pair of Unix sockets, and listeners are found in a dictiona
 either, so no other process can connect to a listener or take its name.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -7,8 +7,6 @@
     request    05 01 00 type address port(2)    reply  05 reply 00 type address port(2)
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -3,8 +3,6 @@
 Closing a socket that has unread data makes the kernel reset the connection and drop what it has not sent yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

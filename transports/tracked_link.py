@@ -1,7 +1,5 @@
 """A TCP link that can tell which messages a broken path has cost. Only named sockets pay for that."""
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from contextlib import suppress

@@ -9,8 +9,6 @@ Spec: RFC 27. Where libzmq deviates, covey follows libzmq: the request id is alw
 socket's own routing id.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

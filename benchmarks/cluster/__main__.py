@@ -6,8 +6,6 @@ other on the same hosts. Times are until the last node knows; "never" means that
 The exit status is 1 if covey reported a false failure, logged an error or did not converge.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """The running nodes of one program, and what each believes about the others."""
 
-from __future__ import annotations
-
 import os
 import re
 import selectors

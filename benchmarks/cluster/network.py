@@ -1,7 +1,5 @@
 """The benchmark's network: one host for each node, on a shared link, behind a router or behind NAT."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from ipaddress import ip_network
 from pathlib import Path

@@ -3,8 +3,6 @@
 It imports only covey's public names, so that it also runs with earlier versions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

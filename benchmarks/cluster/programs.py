@@ -1,7 +1,5 @@
 """How to start a node of covey or Serf, and how to change its tag."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gc

@@ -1,7 +1,5 @@
 """The scenarios. Each begins and ends with a complete cluster, and yields rows of the result table."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

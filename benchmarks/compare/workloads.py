@@ -6,8 +6,6 @@ public API, and only those parts of the simulator that earlier commits have. To 
 Earlier simulators cannot be changed, so `correct_simulator` and `release_hashed_objects` correct their faults here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import cProfile
 import inspect

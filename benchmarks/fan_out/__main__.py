@@ -19,8 +19,6 @@ Bytes are whole Ethernet frames of all protocols. The publisher's CPU time inclu
 subscribers, which virtual interfaces charge to the sender. All scenarios and programs take about 12 minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import statistics

@@ -1,7 +1,5 @@
 """The publisher and the subscriber of each program, with reliable delivery where the program offers it."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

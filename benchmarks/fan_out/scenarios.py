@@ -1,7 +1,5 @@
 """The networks, loads and faults of the benchmark, and how one program runs through them."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

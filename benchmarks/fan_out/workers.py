@@ -1,7 +1,5 @@
 """The processes of a run. Each is forked, moves to its host, and takes commands through a pipe."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

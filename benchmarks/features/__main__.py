@@ -8,8 +8,6 @@ except behind the HTTP and MQTT gateways. The counterparts are zenoh, pyzmq, mos
 aiohttp, mcap and Python's sqlite3. The case `dns` also needs dnsperf, and `pgm` needs Debian's python3-zmq.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

@@ -1,7 +1,5 @@
 """Each case starts covey's programs and those of the counterpart, and returns the rows that they measure."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Starts the programs of a case, and reads their CPU time."""
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

@@ -7,8 +7,6 @@ brackets is its ratio to pyzmq on libzmq in the same round, so below 1 covey win
 frames, and the peers run on libzmq in another process, over loopback TCP.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -3,8 +3,6 @@
 Blocking programs run this module without `async` and `await`, as those of `covey bench` do. The peers always do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

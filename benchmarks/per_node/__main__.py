@@ -6,8 +6,6 @@ start, at quadratic cost. The mesh has a secret, and socket buffers are those of
 this machine's CPU, and exclude Python's start. A thousand nodes take about a quarter of an hour.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

@@ -5,8 +5,6 @@ size of the mesh, so that a subject gets the answers, censuses, announcements an
 crowd is never busy with its own meetings, so it cannot show a cold start.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A fleet of robots in a `MeteredWorld`, and the steps that are measured in it. Each step yields rows of the table."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

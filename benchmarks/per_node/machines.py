@@ -4,8 +4,6 @@ The real CPU time of a callback blocks its simulated process, and no other. So a
 machines, and a socket's buffer overflows while its node is busy. Unlike those of the tests, these runs vary a little.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import defaultdict
 from time import process_time

@@ -9,8 +9,6 @@ pydantic models as JSON. With `--one-machine`, all processes share a host and it
 Only covey divides the cases `N-subscriptions` among that many disjoint subscriptions; compare those rows.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """What is sent, and how programs without a codec of their own encode it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

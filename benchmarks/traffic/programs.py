@@ -1,7 +1,5 @@
 """Both ends of each program. An object is created before the processes fork, and each of them then opens one end."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

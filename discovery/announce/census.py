@@ -5,8 +5,6 @@ peers, and a fingerprint of each. A number alone would not do, because a node th
 place of one that answers late.
 """
 
-from __future__ import annotations
-
 from binascii import crc32
 from collections.abc import Collection, Sequence
 from itertools import islice

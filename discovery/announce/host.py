@@ -1,7 +1,5 @@
 """The parts of a node that its `Announcer` uses. They start later than the announcer, and some never do."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from .topics_listener import TopicsListener

@@ -1,7 +1,5 @@
 """The announcer for open meshes, which limits what a forged datagram can do."""
 
-from __future__ import annotations
-
 from ..sighting import Place
 from .announcer import Announcer
 from .precautions import ProvenNode

@@ -4,8 +4,6 @@ Registries and hubs report the TCP port of a node's mailbox. The node also liste
 same number, unless that is in use. If it is, or if a firewall blocks it, only a connection works.
 """
 
-from __future__ import annotations
-
 from math import inf
 from uuid import UUID
 

@@ -4,8 +4,6 @@
 of life for any failure detector.
 """
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Times the round trip to a node, from the first query with a token to its first echo."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from math import inf
 from uuid import UUID

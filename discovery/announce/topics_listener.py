@@ -1,7 +1,5 @@
 """The frames about topics that an `Announcer` carries for its node. It does not look into them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from uuid import UUID
 

@@ -9,8 +9,6 @@
 Framing and Protocol"; the key is Zyre's extension.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Protocol
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Tracks each sender's highest sequence number, to reject replayed datagrams."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from covey.util.bounded import BoundedTable

@@ -10,8 +10,6 @@ reads the announcements of all others in one wake-up when the round ends. No clo
 Both rules only bring an announcement forward, so peers never wait longer than an interval for one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -1,7 +1,5 @@
 """etcd as a backend, for clusters beyond a LAN: a lease for each node, a watch for changes."""
 
-from __future__ import annotations
-
 from .gateway import EtcdStore
 from .records import OpenRecords, RecordCodec, SealedRecords
 from .source import EtcdSource

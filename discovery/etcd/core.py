@@ -4,8 +4,6 @@ A record that disappears without a goodbye is not a departure: its lease expired
 with the store. The node is reported as unreachable, and its peers determine which of the two happened.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from math import inf

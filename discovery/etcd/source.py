@@ -1,7 +1,5 @@
 """etcd as a discovery backend: registers this node under a lease, and watches the records of others."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

@@ -4,8 +4,6 @@ Keys and values are base64 in JSON, 64-bit numbers are decimal strings, and zero
 out (proto3's mapping to JSON). Streams respond with a line per message, `{"result": ...}` or `{"error": ...}`.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A hub's clients, indexed by the refreshes that they need."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Container
 from itertools import islice

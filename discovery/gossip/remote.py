@@ -1,7 +1,5 @@
 """A client's state for one of its hubs."""
 
-from __future__ import annotations
-
 from math import inf
 
 from .wire import Interest

@@ -1,7 +1,5 @@
 """Turns tuples into sightings, and reports a node again for as long as it is missing and its tuple is refreshed."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Container
 from typing import NamedTuple

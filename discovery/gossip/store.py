@@ -1,7 +1,5 @@
 """The tuples that a gossip node knows, and when they expire."""
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Source: czmq, zgossip_msg.bnf; INTEREST is covey's own.
 """
 
-from __future__ import annotations
-
 import base64
 import enum
 import re

@@ -1,7 +1,5 @@
 """mDNS and DNS-SD (RFC 6762, RFC 6763): covey announces and finds services like Avahi and Apple's tools."""
 
-from __future__ import annotations
-
 from .browse import Browser, browse, service_types
 from .service import Service, ServiceEvent, ServiceEventKind
 from .source import MdnsCodec, MdnsSource, OpenText, SealedText

@@ -1,7 +1,5 @@
 """The constants of DNS messages (RFC 1035, sections 3.2 and 4.1.1; RFC 2782; RFC 3596)."""
 
-from __future__ import annotations
-
 TYPE_A = 1
 TYPE_PTR = 12
 TYPE_TXT = 16

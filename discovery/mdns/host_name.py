@@ -1,7 +1,5 @@
 """The host names under which services are announced."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """DNS-SD services and their events."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Mapping

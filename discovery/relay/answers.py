@@ -1,7 +1,5 @@
 """Connections that peers make to this node because it called them, by datagram or through a hub."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """The relay client: makes this member reachable through its hubs, and calls other members through theirs."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Sequence

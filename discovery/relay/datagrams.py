@@ -4,8 +4,6 @@ Members that cannot connect directly meet and ping each other this way, so they 
 they have messages to exchange. The datagrams are sealed end to end. Nothing here does I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

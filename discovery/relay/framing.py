@@ -1,7 +1,5 @@
 """The header and the fields of relay messages, which every node with connections needs. `wire.py` has the messages."""
 
-from __future__ import annotations
-
 import enum
 from functools import lru_cache
 from hashlib import blake2s

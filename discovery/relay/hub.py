@@ -3,8 +3,6 @@
 One task serves each CALL or INVITE: it waits for the second connection, and then supervises the pair until its end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

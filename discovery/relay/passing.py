@@ -1,7 +1,5 @@
 """Forwards bytes between two connected sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

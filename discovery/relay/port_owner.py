@@ -4,8 +4,6 @@ An open port proves no identity. Another node may have taken it over, or have th
 Nor does it prove that the path carries full packets, which a padded query does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

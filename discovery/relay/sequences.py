@@ -1,7 +1,5 @@
 """Sequence numbers of relay messages, and the replay check for them."""
 
-from __future__ import annotations
-
 import time
 from bisect import insort
 from collections.abc import Container

@@ -1,7 +1,5 @@
 """Socket operations that hubs and their clients share."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

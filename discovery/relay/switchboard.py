@@ -1,7 +1,5 @@
 """Sans-I/O hub state: which requests to accept, where to notify each member, and who waits for a new machine."""
 
-from __future__ import annotations
-
 from collections import Counter
 from uuid import UUID
 

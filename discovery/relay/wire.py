@@ -4,8 +4,6 @@ Requests (WAIT, CALL and INVITE) end with their kind and the hub's nonce, so tha
 kind or at another hub. No content of one kind is valid as another.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Callable

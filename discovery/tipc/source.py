@@ -1,7 +1,5 @@
 """Runs TIPC discovery on asyncio, with one datagram socket, one topology client and one timer."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Announces an offered port by mDNS, with `covey.advertise`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 

@@ -4,8 +4,6 @@ The address at which the mesh hears a node is known to work. Any other one may b
 cannot reach, or to a different machine here, so it is used only once it has answered a probe (`paths.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from ipaddress import ip_address, ip_interface
 

@@ -1,7 +1,5 @@
 """Derives the catalog's entries for one node from what it announces, and from how this machine reaches it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import lru_cache, partial
 

@@ -1,7 +1,5 @@
 """An entry of the catalog, and the rules for choosing among entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal, TypeAlias
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Follows the name and the addresses of this machine, and announces them with the details of its ports."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Offers a port, and announces the results of its health check."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ A probe asks the node's mailbox for its owner. Only if a firewall blocks that, i
 to them. A peer chooses the addresses and ports, so each peer has a budget of probes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads HTTP responses to their end after a check has its result. A server logs an error if its client hangs up."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

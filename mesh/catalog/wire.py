@@ -5,8 +5,6 @@
     port://NAME [ADDRESS:]PORT up|down [TAG ...]        port://postgres 5432 up role=primary
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import ip_address, ip_interface
 from urllib.parse import quote, unquote

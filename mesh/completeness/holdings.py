@@ -4,8 +4,6 @@ Each publisher announces digests of the first levels of the topics that it keeps
 digest may match by chance, which only keeps the read waiting.
 """
 
-from __future__ import annotations
-
 import re
 from binascii import crc32
 from collections.abc import Iterable

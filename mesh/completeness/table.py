@@ -1,7 +1,5 @@
 """The one table of the members that exist, but are no peers. `needs.py` has their states."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

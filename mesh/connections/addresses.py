@@ -1,7 +1,5 @@
 """Finds the address of this node that a peer can reach."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A node's listening ports: bound at startup so that they can be announced, and served from the first connection."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

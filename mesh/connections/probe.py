@@ -15,8 +15,6 @@ A silent connection is kept open. When the stopped process is killed or resumes,
 immediately, without another probe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -4,8 +4,6 @@ A node lists the addresses of its Wi-Fi interfaces in a header. These tell other
 so a robot with Wi-Fi to the office may still use multicast on its internal Ethernet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 

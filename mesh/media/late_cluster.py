@@ -1,7 +1,5 @@
 """Waits until this machine joins a TIPC cluster. The kernel reports each step, so the wait takes no CPU time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The backend that discovers nodes in a TIPC cluster, without IP."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from uuid import UUID
 

@@ -7,8 +7,6 @@ it in time. A connected peer refutes it by answering a PING, and any other by a 
 TIPC's report that a service was withdrawn cannot be refuted. It is only delayed, as it may have overtaken a goodbye.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from math import inf

@@ -5,8 +5,6 @@ the hub. The address of a peer behind NAT leads to a router or another machine, 
 dial-back instead, and its kernel's acknowledgement of the hub's message takes the place of an open port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from math import inf
 from uuid import UUID

@@ -7,8 +7,6 @@ A suspect peer is queried through every hub. That finds a path if the direct one
 report through the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

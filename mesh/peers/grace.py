@@ -3,8 +3,6 @@
 Its process may be stopped, either node may be roaming, or its own topics may be filling the link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from uuid import UUID

@@ -1,7 +1,5 @@
 """What `Membership` needs from the node that it runs in."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 from uuid import UUID

@@ -1,7 +1,5 @@
 """A hub's share of failure detection: it monitors the members that it forwards for, and reports to them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from uuid import UUID
 

@@ -4,8 +4,6 @@
 expensive one that is under way. Every transition is logged at debug level.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -5,8 +5,6 @@ A query has a Bloom filter of the nodes that its sender knows. The receiver send
 and tells those about the sender, because NAT may let only one side make contact. A hint is treated like a gossip tuple.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv6Address, ip_address
 from itertools import count, islice
 from uuid import UUID

@@ -4,8 +4,6 @@ A path outlives its peer, because a node that needed a hub will probably need on
 debug level.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from math import inf

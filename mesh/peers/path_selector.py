@@ -11,8 +11,6 @@ rule also leaves a path that has failed, so this module only ever moves to a bet
 packets never falls silent, so it counts as the worst. Probes are no sign of life for the failure detector.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from math import inf

@@ -4,8 +4,6 @@ Timeouts use `recent`, which errs on the long side. The failure detector uses `r
 short side, so that one late reply does not delay a verdict.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from covey.util.timeouts import SLOW_RTT

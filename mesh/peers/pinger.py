@@ -3,8 +3,6 @@
 Times are given in the peer's *intervals* (`PingSchedule.interval`), which are one second on a LAN.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from uuid import UUID

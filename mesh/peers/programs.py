@@ -4,8 +4,6 @@ A HELLO states the program. Without a connection, a node states it only when ask
 advertisement would be repeated for as long as it runs.
 """
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer

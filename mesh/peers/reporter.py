@@ -7,8 +7,6 @@ passes a failure that it has verified on to its own neighbours, which repairs lo
 a hub are informed by that hub alone.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import deque
 from collections.abc import Mapping

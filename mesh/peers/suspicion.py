@@ -6,8 +6,6 @@ is a matter of time instead, and so is not in the table.
 Changes of stage, except to PINGED, are logged at debug level.
 """
 
-from __future__ import annotations
-
 import enum
 from math import inf
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The timers of all peers in one heap, so that a wake-up costs the same in a mesh of any size."""
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from itertools import count
 from math import inf

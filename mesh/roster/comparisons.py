@@ -1,7 +1,5 @@
 """Starts and accepts a node's comparisons, and limits their number and their rate."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -3,8 +3,6 @@
 Whispers take whatever path the peers have, so they also pass firewalls and relays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import socket

@@ -3,8 +3,6 @@
 A caller that starts meanwhile has never met that agent, so the providers beside it state those tags in their details.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from typing import get_args

@@ -1,7 +1,5 @@
 """`Call`, what the handler of a service receives."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf
 from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, overload

@@ -1,7 +1,5 @@
 """The calls and streams that wait at their caller for a provider of one service, with the same tags."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, insort
 from collections import deque

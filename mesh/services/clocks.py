@@ -4,8 +4,6 @@ A provider reads its clock before the caller receives that reading. So whatever 
 deadline earlier, and never later. If that costs a call its start, the provider returns it with a new reading.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 _SLOWEST_RATE = 0.9999

@@ -1,7 +1,5 @@
 """Expires many calls with one timer, because nearly all of them end long before their deadline."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -1,7 +1,5 @@
 """Prepares an application's handler for `Node.serve`: checks its annotation, and gives it requests of one type."""
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format
 from collections.abc import AsyncIterator, Iterator

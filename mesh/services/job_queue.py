@@ -4,8 +4,6 @@ Jobs that lost their workers together must not share their last attempt, because
 So a job on its last attempt never runs at the same worker as another job that has lost one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

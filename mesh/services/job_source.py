@@ -1,7 +1,5 @@
 """Reads the application's jobs for `Node.map`, only as fast as they are needed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
 

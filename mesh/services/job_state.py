@@ -1,7 +1,5 @@
 """The state of `Node.map`: jobs, workers, and the attempts that link a job to a worker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The caller's records: a call, and a provider that may get it."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from math import inf

@@ -4,8 +4,6 @@ Calls start oldest first. Under lasting overload, each would start just before i
 all its time on calls that are then cancelled.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 _RECENT_CALLS = 16

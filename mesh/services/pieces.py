@@ -9,8 +9,6 @@
 A message that bypasses the splitter waits only for the pieces in flight.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import OrderedDict, deque
 from io import BytesIO

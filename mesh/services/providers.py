@@ -1,7 +1,5 @@
 """What a caller knows of the services of its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Enum, auto
 from math import inf

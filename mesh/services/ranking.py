@@ -1,7 +1,5 @@
 """Keeps items in order of a rank that changes often, without sorting them. No I/O."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TypeAlias
 

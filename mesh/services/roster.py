@@ -3,8 +3,6 @@
 An event changes the place of one provider, so its cost does not depend on their number.
 """
 
-from __future__ import annotations
-
 import heapq
 import os
 from collections.abc import Collection

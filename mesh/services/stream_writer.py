@@ -1,7 +1,5 @@
 """The provider's end of a stream: sends what a handler yields, as far as the caller has given credit."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -6,8 +6,6 @@ A node's tags are its groups. The tags of an agent also apply to the other provi
 The agent's maintenance applies to them as well: while it lasts, they get no calls that ask for one of its tags.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 

@@ -1,7 +1,5 @@
 """Finds the peer that a caller has named."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress

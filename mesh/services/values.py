@@ -1,7 +1,5 @@
 """Encodes requests and answers with the functions that topics use."""
 
-from __future__ import annotations
-
 from covey.errors import ServiceError
 from covey.util.logs import get_logger
 

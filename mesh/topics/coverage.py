@@ -1,7 +1,5 @@
 """Compares the pattern of a read with the patterns of keepers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from .pattern import TopicPattern

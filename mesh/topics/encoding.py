@@ -1,7 +1,5 @@
 """Turns the arguments of `Node.publish` into the encoding byte and the content of a message."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from itertools import groupby
 from typing import Any

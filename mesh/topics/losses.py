@@ -1,7 +1,5 @@
 """Tracks losses until the next message of the same topic and publisher reports them in `TopicMessage.missed`."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from msgspec.structs import replace

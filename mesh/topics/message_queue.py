@@ -1,7 +1,5 @@
 """The messages that a subscription has received and not returned yet, and the limits for them. No I/O."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Two flags in the encoding byte announce them, and the encoded properties precede
 keepers' files treat content as opaque. Most messages have no flags, and their content is their data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from struct import Struct

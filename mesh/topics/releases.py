@@ -1,7 +1,5 @@
 """Ends a value that this program keeps, once another node has deleted its topic."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

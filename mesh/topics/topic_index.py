@@ -1,7 +1,5 @@
 """Finds the topics that match a pattern, without comparing it with all of them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain

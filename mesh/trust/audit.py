@@ -5,8 +5,6 @@ global rate limit and one per source: reasons may contain remote input, such as 
 varies it must not suppress the reports about other sources.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Detects that a member's key was copied to another machine, or that this machine's key was removed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from covey.util.logs import get_logger

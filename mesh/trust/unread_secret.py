@@ -1,7 +1,5 @@
 """The security mode of a node that has no credentials, until it is entered and reads the account's own secret."""
 
-from __future__ import annotations
-
 import os
 from typing import NoReturn
 from uuid import UUID

@@ -4,8 +4,6 @@ A conversion may run the application's serializers and validators. Those can blo
 them under its lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Decides from a model's schema where a time or a decimal may be sent in place of its JSON (see `masks.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Flag, auto
 from functools import lru_cache

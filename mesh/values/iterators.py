@@ -1,7 +1,5 @@
 """Reads the iterators in a value, which may be endless, and can be read only once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from io import IOBase

@@ -10,8 +10,6 @@ Values come from other nodes, so the conversion is bounded, and `to_json` and `t
 MQTT clients could not tell those two substitutes from values, so `typed_payload` gives them the MessagePack instead.
 """
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8
 from collections.abc import Callable
 from functools import cache

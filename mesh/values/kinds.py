@@ -1,7 +1,5 @@
 """Inspects a type that an application names as `type=`: whether values can have it, and who validates them."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ Neither has a hook there, but both accept finished instances. So a message is sp
 passes from one library to the other, and each part is built once, by the library that owns it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from itertools import chain, repeat
 from typing import Any

@@ -5,8 +5,6 @@ modules only after the application has imported the package. `model_dumps.py` pr
 and `model_reader.py` builds them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from importlib import import_module

@@ -4,8 +4,6 @@
 that name. So pydantic validates the fields as it does for any model, and `__init__` then gets the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache, partial
 from types import NoneType

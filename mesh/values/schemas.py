@@ -1,7 +1,5 @@
 """Inspects pydantic's core schemas, and builds the validator for messages from one."""
 
-from __future__ import annotations
-
 import dis
 import inspect
 import sys

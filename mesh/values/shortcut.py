@@ -4,8 +4,6 @@ A key does not say to which class it belongs, so whatever is true of one field i
 The search is breadth-first, for the reasons that `parts.may_hold_dataclass` gives.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Collection
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Refuses tables and quantities, which would lose their labels or units as plain arrays."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

@@ -4,8 +4,6 @@ Most unions leave pydantic no choice: their alternatives differ in shape, as in 
 with different tags or required fields. Such a union reads Python objects as it reads JSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations
 from typing import Any, NamedTuple

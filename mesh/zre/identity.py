@@ -4,8 +4,6 @@ Every process has a new UUID and, in a secret mesh, a new key. The first authent
 member that presents the same UUID with a different key is an impostor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from uuid import UUID
 

@@ -28,8 +28,6 @@ Integers are in network byte order. Trailing bytes are ignored, as in Zyre, whic
 `docs/internals/wire/zre.md`. Sources: RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from typing import ClassVar, TypeAlias

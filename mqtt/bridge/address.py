@@ -1,7 +1,5 @@
 """The address of an external broker, and the bridge's credentials for it."""
 
-from __future__ import annotations
-
 from urllib.parse import unquote, urlsplit
 
 from covey.errors import OptionError

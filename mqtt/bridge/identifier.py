@@ -1,7 +1,5 @@
 """The default client identifier of a bridge, under which the broker keeps its session."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The file in which a stopping bridge tells its next run how far it has forwarded the mesh's messages."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Counts the messages that a bridge loses, and logs them with rate limiting."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 

@@ -4,8 +4,6 @@ A mesh's name is not enough, since most meshes have the default name. Each bridg
 through adds a mark.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ subscriptions regularly, with the time as their identifier. The upper bits stand
 session also keeps the subscriptions of a run that had other filters.
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 from collections.abc import Iterable

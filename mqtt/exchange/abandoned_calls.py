@@ -1,7 +1,5 @@
 """Tracks the calls that clients still have, although their callers have given up. MQTT cannot cancel a call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import NamedTuple

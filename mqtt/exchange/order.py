@@ -4,8 +4,6 @@ A publisher says when a cover is *behind*: it has messages waiting that those of
 relies on such a cover gets later messages only when that has reached them. All other clients get them at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable
 from heapq import heappop, heappush
 from itertools import count

@@ -4,8 +4,6 @@ All are numbers of similar size, so each kind has its own type. A conversion nam
 stands in for another.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NewType
 

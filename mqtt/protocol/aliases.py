@@ -1,7 +1,5 @@
 """Topic aliases, which save bandwidth for MQTT 5 clients that accept them (3.3.2.3.4). No I/O."""
 
-from __future__ import annotations
-
 from .messages import Batch
 from .packets import ALIAS, encode_property
 

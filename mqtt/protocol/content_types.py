@@ -1,7 +1,5 @@
 """Maps the content type of an HTTP body or an MQTT payload to the encoding of a value."""
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8
 from encodings import normalize_encoding
 from encodings.aliases import aliases

@@ -1,7 +1,5 @@
 """MQTT topics and topic filters, and their counterparts in covey."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Published messages, and their packets for subscribers."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 from uuid import UUID

@@ -3,8 +3,6 @@
 Spec: OASIS MQTT 3.1.1 and 5.0; section numbers refer to 5.0.
 """
 
-from __future__ import annotations
-
 import re
 from struct import Struct
 from typing import Any, Final

@@ -4,8 +4,6 @@ Busy clients send runs of PUBLISH packets on one topic. A run is read as one `Ba
 consecutive packets of the same length begin with the same bytes. PUBACKs come in runs, too.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Decodes CONNECT, SUBSCRIBE, UNSUBSCRIBE and DISCONNECT. No I/O."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import Meta

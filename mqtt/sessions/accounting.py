@@ -1,7 +1,5 @@
 """A broker's counters: traffic, lost messages, and the memory that all clients share."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -1,7 +1,5 @@
 """Limits unauthenticated clients and reports refusals, as the node does on its own ports."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Protocol

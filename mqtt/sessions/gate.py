@@ -3,8 +3,6 @@
 The gate in the other direction is `Guest.may_read`, which `ClientSession` and the HTTP API call for every message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NoReturn
 

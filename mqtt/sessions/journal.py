@@ -1,7 +1,5 @@
 """Records how persistent sessions change, so that a broker writes only those changes to its file. No I/O."""
 
-from __future__ import annotations
-
 
 class Changes[Session, Entry]:
     """What has changed since a write. A message that was queued and acknowledged in that time leaves no trace.

@@ -4,8 +4,6 @@ Every message to a client enters through `ClientSession.deliver`, which checks t
 `ClientRoute`, which is made from the subscriptions that match the topic.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Opens a broker's SQLite file, and writes changes to it in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Retained messages in a broker's file."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The tables of a broker's file, and the migration of earlier versions (`docs/internals/wire/mqtt-brokers.md`)."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from covey.system.databases import refuse_newer_format

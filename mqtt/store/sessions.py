@@ -4,8 +4,6 @@ A batch is stored once, however many sessions have queued it. Its row and those 
 message costs the same in a long queue as in an empty one.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Container, Iterable

@@ -1,7 +1,5 @@
 """NaCl's boxes (X25519, XSalsa20, Poly1305), with the library's errors mapped to covey's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 covey's extensions to the format are in `protection.py`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Protocol

@@ -13,8 +13,6 @@ ciphertext. The zeros make HELLO larger than WELCOME, which prevents amplificati
 that never wrap.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import ClassVar, Final

@@ -1,7 +1,5 @@
 """Certificate files with metadata. The secret key is in the clear, passphrase-protected, or in the key store."""
 
-from __future__ import annotations
-
 import enum
 import os
 from collections.abc import Mapping

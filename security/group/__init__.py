@@ -1,7 +1,5 @@
 """Sealed multicast: every sender of a group has its own keys (`docs/internals/wire/sealed-multicast.md`)."""
 
-from __future__ import annotations
-
 MAGIC = b"CVG\x01"
 """Begins a key-exchange message (`messages.py`). Every protected node recognizes those, also without such a group."""
 

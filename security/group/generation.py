@@ -1,7 +1,5 @@
 """The keys of one generation of sealed multicast. A chain value derives both them and the next generation."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The senders' signatures: Ed25519, from libsodium."""
 
-from __future__ import annotations
-
 import os
 
 from nacl.bindings import crypto_sign, crypto_sign_open

@@ -1,7 +1,5 @@
 """Both ends of a NOISE connection: the handshake, and then sealed traffic (`docs/internals/wire/noise.md`)."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Mapping, Sequence
 from typing import ClassVar

@@ -11,8 +11,6 @@ Consecutive records are sealed or opened into one buffer, so that a flush needs 
 parsed from one contiguous buffer, as without encryption.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from struct import Struct
 

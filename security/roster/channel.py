@@ -3,8 +3,6 @@
 Spec: `docs/internals/wire/members.md`.
 """
 
-from __future__ import annotations
-
 from hmac import compare_digest, digest
 from typing import Final
 

@@ -6,8 +6,6 @@ root passes none. A member is an entry that passes all removals.
 Spec: `docs/internals/wire/members.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import cached_property
 from hashlib import sha256

@@ -3,8 +3,6 @@
 Spec: `docs/internals/wire/members.md`.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

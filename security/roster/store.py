@@ -3,8 +3,6 @@
 The file `member` is written before `secret`, and overrides a retired secret there, so a crash in between loses nothing.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress

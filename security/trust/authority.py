@@ -10,8 +10,6 @@
     FOLDER/NAME.guest                certificate of a guest, a libzmq program that cannot send its own
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Fingerprints, which people compare to check that a key is the right one."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

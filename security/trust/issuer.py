@@ -4,8 +4,6 @@ Each change is first appended to the journal (`journal.py`), and then applied to
 The next command completes a change that was interrupted in between.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator

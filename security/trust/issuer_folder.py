@@ -10,8 +10,6 @@
     FOLDER/rotation              its chain of keys, if it has ever rotated its key
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -9,8 +9,6 @@ from its line. Without the authority's key, nobody can change, remove or insert 
 end are detected if the other files have later changes (`docs/internals/wire/key-files.md`).
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

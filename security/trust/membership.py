@@ -14,8 +14,6 @@ to the member's CURVE key (NaCl's sealed box). The secret alone does not confer 
 certificate.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, Self
 
 from covey.errors import OptionError, ProtocolError

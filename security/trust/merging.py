@@ -1,7 +1,5 @@
 """Works out what an authority's folder lacks compared with another copy of it, for `Issuer.merge`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The last 7 bytes of the uuid are the first 7 of SHA-256 over `covey node 1`, NUL
 version and variant, are random, so that each process has its own id.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

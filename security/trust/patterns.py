@@ -5,8 +5,6 @@ of a list are matched in parallel: one integer has a bit for each token of each 
 matches up to that token. So matching takes one step for each byte of the text, regardless of the patterns.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The permissions in a member's certificate (`docs/internals/wire/certificate.md`)."""
 
-from __future__ import annotations
-
 import enum
 from functools import lru_cache
 from typing import Final, Self

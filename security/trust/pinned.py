@@ -1,7 +1,5 @@
 """Pinned keys: a directory holds the certificate of each accepted member, much like `authorized_keys`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 

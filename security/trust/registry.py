@@ -1,7 +1,5 @@
 """The member registry: received certificates and the newest revocation list. The caller supplies the time."""
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from typing import Self

@@ -7,8 +7,6 @@ Signatures are Ed25519. Each is bound to a purpose, so that it is invalid for an
     -----END COVEY JOIN REQUEST-----
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

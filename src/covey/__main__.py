@@ -1,7 +1,5 @@
 """`python -m covey` and the `covey` command."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

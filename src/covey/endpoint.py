@@ -15,8 +15,6 @@ port `05555`                         5555; non-ASCII digits, signs and spaces ar
 ===================================  =========================================================================
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -41,8 +41,6 @@ Each error carries its details as attributes and builds its message from them. C
 escaped, because it may quote a peer; the attributes have the original text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from errno import EINVAL
 from typing import Any

@@ -3,8 +3,6 @@
 Without the argument `program`, it does nothing, and the next script of the executable runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

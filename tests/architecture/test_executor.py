@@ -1,7 +1,5 @@
 """The library stays out of the event loop's executor, which belongs to the program."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

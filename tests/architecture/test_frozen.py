@@ -1,7 +1,5 @@
 """Programs frozen with PyInstaller."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Runs one test against both APIs, by removing `await` and `async` for the blocking one."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect

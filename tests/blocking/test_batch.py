@@ -1,7 +1,5 @@
 """Batching changes nothing that a program can observe, for any socket type."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

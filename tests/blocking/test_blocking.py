@@ -1,7 +1,5 @@
 """Concerns of the blocking API only: threads, Ctrl-C, forks, notebooks and busy programs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Scenarios that run on both the asyncio and the blocking API."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`publish(wait=True)` waits for connecting subscribers, although blocking calls begin without a task."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Behaviour specific to blocking iterators; tests/contract covers what they share with asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import signal

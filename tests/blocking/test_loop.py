@@ -1,7 +1,5 @@
 """An event loop that is driven by the threads that wait on it."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """The fast paths for sending and receiving."""
 
-from __future__ import annotations
-
 import asyncio
 
 import numpy

@@ -1,7 +1,5 @@
 """The example notebook, run by Jupyter's kernel."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """Waiting on systems that have only `select`, such as Windows, where Python limits it to 512 sockets."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.blocking.test_blocking import run

@@ -1,7 +1,5 @@
 """Signals that reach the main thread while it runs an event loop or waits on it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

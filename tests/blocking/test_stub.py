@@ -1,7 +1,5 @@
 """Calls every function, method and property of the stub. One that is added there must be added to a tour here."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import socket

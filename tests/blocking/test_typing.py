@@ -1,7 +1,5 @@
 """What type checkers know of services, jobs, `security=` and `from_environment`, in both APIs."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs the chaos test for a given time. The exit status is 1 if a promise was violated."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -3,8 +3,6 @@
 Arguments: name, secret file, seeds. It answers each line on standard input with its state as one line of JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -10,8 +10,6 @@
 `MulticastChaos` puts all hosts on one link instead, where the members publish by multicast.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

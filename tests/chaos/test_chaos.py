@@ -1,7 +1,5 @@
 """The short chaos run: each kind of fault once, and no violation."""
 
-from __future__ import annotations
-
 import pytest
 
 from .mesh import Chaos, MulticastChaos

@@ -1,7 +1,5 @@
 """The two APIs behind one interface, that of asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 

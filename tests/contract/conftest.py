@@ -1,7 +1,5 @@
 """The fixture `mesh`, for each combination of API and path."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import weakref

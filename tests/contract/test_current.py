@@ -1,7 +1,5 @@
 """What `Node.current` and `Subscription.next` promise in both APIs."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

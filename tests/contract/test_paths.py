@@ -1,7 +1,5 @@
 """The fixture `mesh` really sends calls and messages over the path that a test names."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.integration

@@ -1,7 +1,5 @@
 """What docs/services.md promises."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import threading

@@ -1,7 +1,5 @@
 """What docs/topics.md promises."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass

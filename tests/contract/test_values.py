@@ -1,7 +1,5 @@
 """One rule for values: every kind of caller reaches every kind of provider, and both read what the other meant."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import uuid

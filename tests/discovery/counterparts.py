@@ -1,7 +1,5 @@
 """Third-party programs, and what happens when one is not installed."""
 
-from __future__ import annotations
-
 import ctypes.util
 import importlib.util
 import shutil

@@ -1,7 +1,5 @@
 """A real etcd for a test: started, killed, restarted on the same data, with users and with TLS."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """A sink of sightings that tests can wait on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from uuid import UUID

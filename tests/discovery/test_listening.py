@@ -1,7 +1,5 @@
 """Every TCP listener keeps to named interfaces from its start, and follows their addresses."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import ExitStack, contextmanager

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from covey.discovery.ranking import rank_endpoints
 from covey.system.interface_record import Flag, Hardware, Interface
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from covey.discovery.reach import address_towards, own_address

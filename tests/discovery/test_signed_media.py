@@ -1,7 +1,5 @@
 """On every backend, members with long-term keys trust only records signed by the node that they describe."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID

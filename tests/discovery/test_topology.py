@@ -1,7 +1,5 @@
 """The choice of interfaces on the hosts in `hosts.txt`, whose devices pass through their system's reader."""
 
-from __future__ import annotations
-
 import sys
 from ipaddress import ip_interface
 from pathlib import Path

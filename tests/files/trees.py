@@ -1,7 +1,5 @@
 """Trees of files as dicts: bytes for a file, a `Link` for a link, and None for a folder."""
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path

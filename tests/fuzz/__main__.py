@@ -9,8 +9,6 @@ Failing inputs are saved in build/fuzz/found, the smallest one for each line of 
 new code are kept in build/fuzz/corpus, from which the next run continues.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import hashlib

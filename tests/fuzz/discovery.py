@@ -1,7 +1,5 @@
 """Fuzz targets for discovery data from nodes, hubs, etcd, name servers and the kernel."""
 
-from __future__ import annotations
-
 import json
 import struct
 from uuid import UUID

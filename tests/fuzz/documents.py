@@ -1,7 +1,5 @@
 """Fuzz targets for certificates, requests, revocation lists and key files."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable

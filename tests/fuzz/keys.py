@@ -1,7 +1,5 @@
 """Keys of three members, the same in every run."""
 
-from __future__ import annotations
-
 from nacl.bindings import crypto_scalarmult_base
 
 from covey.security.curve.keys import CurveKeys

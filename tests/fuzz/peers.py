@@ -1,7 +1,5 @@
 """Drives the protocol cores with arbitrary peer behaviour. Each input byte selects one action."""
 
-from __future__ import annotations
-
 import random
 import socket
 from collections import Counter

@@ -1,7 +1,5 @@
 """Fuzz targets for PGM packets, their options, and fragmented messages."""
 
-from __future__ import annotations
-
 import random
 
 from covey.errors import PgmError

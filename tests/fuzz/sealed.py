@@ -1,7 +1,5 @@
 """Tampering with encrypted connections: every change is either detected or harmless."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Measures the work of a function independently of the machine's speed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType

@@ -1,7 +1,5 @@
 """The registry of fuzz targets and their seed inputs."""
 
-from __future__ import annotations
-
 import inspect
 import random
 import re

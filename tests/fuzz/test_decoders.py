@@ -1,7 +1,5 @@
 """A short run of every target of `python -m tests.fuzz`."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Flips a bit in every byte of an encrypted connection, one byte at a time."""
 
-from __future__ import annotations
-
 import pytest
 
 from .sealed import SEALS, Change, conversation_size, talk

@@ -1,7 +1,5 @@
 """Fuzz targets for user input: endpoints, patterns, options, and requests to the agent's page."""
 
-from __future__ import annotations
-
 import ast
 import re
 

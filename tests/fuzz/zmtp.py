@@ -1,7 +1,5 @@
 """Fuzz targets for ZMTP: frames, greetings, commands, metadata, whole connections, and authenticator replies."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Fixtures for third-party programs. A missing one is a failure if COVEY_REQUIRE_PEERS=1, and a skip otherwise."""
 
-from __future__ import annotations
-
 import importlib.util
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 

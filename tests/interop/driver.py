@@ -1,7 +1,5 @@
 """Drive a program that answers JSON lines, from asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

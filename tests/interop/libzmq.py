@@ -3,8 +3,6 @@
 The last one comes with Node.js' `zeromq`, which has the draft socket types as well.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

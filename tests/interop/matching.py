@@ -1,7 +1,5 @@
 """Compatible pairs of a covey and a libzmq socket: how to open them, and what they can exchange."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Runs covey's PGM links in a separate process on a LAN host."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from typing import Any

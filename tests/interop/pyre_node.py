@@ -1,7 +1,5 @@
 """A pyre node as a counterpart: ZRE version 2 as PyPI's zeromq-pyre speaks it."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """NULL, PLAIN and CURVE against libzmq, both roles, by a minimal blocking ZMTP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Certificate files: czmq reads ours, we read czmq's."""
 
-from __future__ import annotations
-
 import ctypes
 from pathlib import Path
 

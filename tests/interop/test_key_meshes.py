@@ -1,7 +1,5 @@
 """libzmq programs join meshes with long-term keys by CURVE, if their key is pinned or has a guest certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

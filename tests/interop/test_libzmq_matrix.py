@@ -1,7 +1,5 @@
 """Every stable socket type against libzmq, in both roles, NULL, PLAIN and CURVE."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

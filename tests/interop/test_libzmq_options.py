@@ -1,7 +1,5 @@
 """Options and refusals against libzmq."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """One port for NOISE and CURVE: libzmq clients among the members of a mesh."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

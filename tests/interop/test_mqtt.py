@@ -1,7 +1,5 @@
 """Compares kept values and last words with MQTT's retained messages and wills, using mosquitto and paho-mqtt."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import random

@@ -1,7 +1,5 @@
 """Tests the brokers of a mesh with the client libraries and usage patterns of Home Assistant and Node-RED."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import json

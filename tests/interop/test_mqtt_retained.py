@@ -3,8 +3,6 @@
 covey's broker runs beside a keeper, which must make no difference to its clients.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from contextlib import AsyncExitStack

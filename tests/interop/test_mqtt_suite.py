@@ -1,7 +1,5 @@
 """Runs the MQTT 5 broker tests from paho-mqtt's source package against our broker."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

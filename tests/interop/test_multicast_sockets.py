@@ -1,7 +1,5 @@
 """Interoperability of our multicast sockets with libzmq's, between hosts of a LAN."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

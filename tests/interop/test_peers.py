@@ -1,7 +1,5 @@
 """The third-party programs among themselves, as a baseline for failures in the other tests."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

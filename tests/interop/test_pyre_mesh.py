@@ -1,7 +1,5 @@
 """PyPI's zeromq-pyre and covey nodes as members of one open mesh."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 

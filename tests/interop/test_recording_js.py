@@ -1,7 +1,5 @@
 """Recordings of covey, read and rewritten in JavaScript by the library that Foxglove uses."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

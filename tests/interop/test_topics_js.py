@@ -1,7 +1,5 @@
 """Values that covey publishes, read and written in JavaScript."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

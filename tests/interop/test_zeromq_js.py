@@ -1,7 +1,5 @@
 """Interoperability with zeromq.js: every stable type over TCP and IPC, with NULL and CURVE, and the draft types."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

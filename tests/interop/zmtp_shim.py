@@ -1,7 +1,5 @@
 """A minimal blocking ZMTP implementation, to test security mechanisms against libzmq in isolation."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Callable

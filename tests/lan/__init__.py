@@ -12,8 +12,6 @@ The modules here are the machinery, `programs` run on the hosts, and the tests a
 By hand: `python -m tests.lan --hosts 2 shell`, then `on h2 COMMAND`; see `tests/lan/__main__.py`.
 """
 
-from __future__ import annotations
-
 from .capture import Capture
 from .holder import LanError
 from .host import Host

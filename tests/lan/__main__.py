@@ -10,8 +10,6 @@
 On a host, `on h2 COMMAND...` runs a command on another one, in `/`. `covey` is importable from the sources.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

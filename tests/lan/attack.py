@@ -1,7 +1,5 @@
 """Two members of a protected mesh exchange messages while an attacker captures and injects traffic."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

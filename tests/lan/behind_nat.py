@@ -1,7 +1,5 @@
 """Networks whose members cannot all connect to each other."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.conftest import LanFactory

@@ -1,7 +1,5 @@
 """Packet capture on a bridge of the test LAN."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

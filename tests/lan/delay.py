@@ -5,8 +5,6 @@ interface. Test kernels often lack netem, so this replaces it, at the cost of a 
 Frames keep their offload header, so checksums and large segments pass unchanged.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import sys

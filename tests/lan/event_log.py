@@ -1,7 +1,5 @@
 """Records a node's events, and checks them for consistency."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

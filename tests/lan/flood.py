@@ -1,7 +1,5 @@
 """Members of a mesh while a third host broadcasts forged and mutated beacons."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

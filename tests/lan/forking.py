@@ -3,8 +3,6 @@
 Most programs of the tests live for seconds, so the imports of a new interpreter would be most of their work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import json

@@ -1,7 +1,5 @@
 """A shell that keeps a set of namespaces alive, and sets them up on command."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Moves this process out of the machine's network, into its own namespaces."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

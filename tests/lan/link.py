@@ -1,7 +1,5 @@
 """A link from a host's interface to a bridge port, with fault injection."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The test LAN: a namespace with bridges, and the hosts attached to them."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Sequence

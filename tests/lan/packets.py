@@ -1,7 +1,5 @@
 """Packet sockets: raw frames of one interface of a namespace."""
 
-from __future__ import annotations
-
 import socket
 
 from .isolation import inside

@@ -1,7 +1,5 @@
 """A program that runs on a host, its output read line by line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

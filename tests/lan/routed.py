@@ -1,7 +1,5 @@
 """Hosts on separate links, with a router between them."""
 
-from __future__ import annotations
-
 import struct
 from ipaddress import IPv4Address
 

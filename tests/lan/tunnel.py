@@ -1,7 +1,5 @@
 """A VPN between two hosts, whose devices the kernel reports as tunnels."""
 
-from __future__ import annotations
-
 from .host import Host
 
 _CARRIER = "vethvpn"

@@ -4,8 +4,6 @@ Tests and benchmarks often run as root, which may exceed `net.core.rmem_max`. Th
 namespace, so it is imitated.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

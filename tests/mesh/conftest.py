@@ -1,7 +1,5 @@
 """Fixtures that start nodes in this process or in subprocesses, and stop them after the test."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Any

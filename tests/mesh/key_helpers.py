@@ -1,7 +1,5 @@
 """Test helpers for meshes whose members have long-term keys."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

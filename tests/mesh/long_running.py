@@ -3,8 +3,6 @@
 MODE says what is missing: `files` (every import fails) or `descriptors` (none is free while the first peer comes).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -20,8 +20,6 @@ topics, and `{"event": "sealed", ...}` for sealed multicast. No reply overtakes 
 as Latin-1 text. The node leaves at the end of its input, or on SIGTERM.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -9,8 +9,6 @@ A firewall in `socket.connect` takes the place of NAT, so a test needs only the 
 Nodes of `covey.blocking` use `firewall.options()`; call `firewall.expose(first)` before the second one enters.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import Any

@@ -1,7 +1,5 @@
 """Controls a covey node that runs in a subprocess."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Sequence

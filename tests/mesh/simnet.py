@@ -1,7 +1,5 @@
 """A simulated network of ZRE cores, with a manual clock, queued messages and links that can be cut."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict, deque
 from uuid import UUID

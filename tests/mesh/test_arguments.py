@@ -1,7 +1,5 @@
 """Invalid arguments of a node raise errors that name the mistake."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Meshes whose members are certified by an authority."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

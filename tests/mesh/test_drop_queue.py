@@ -1,7 +1,5 @@
 """Queues in front of slow readers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

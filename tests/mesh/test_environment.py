@@ -1,7 +1,5 @@
 """Commands, `Node.from_environment` and `mesh://` read the same settings, and none is open by omission."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

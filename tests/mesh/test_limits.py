@@ -1,7 +1,5 @@
 """A node refuses values that its peers would reject, with an error that names the limit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

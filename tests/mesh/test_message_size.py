@@ -1,7 +1,5 @@
 """Messages that are too large for their receivers are refused by the sender."""
 
-from __future__ import annotations
-
 import pytest
 
 import covey

@@ -3,8 +3,6 @@
 `docs/internals/promises.md` lists all requests, and says how to find the tests in other files.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack

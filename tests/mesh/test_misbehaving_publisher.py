@@ -1,7 +1,5 @@
 """Subscribers enforce the permissions of a publisher that ignores its own certificate."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes on the loopback interface of an isolated network."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

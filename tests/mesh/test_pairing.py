@@ -1,7 +1,5 @@
 """The advice for machines and accounts that have different secrets."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.mesh.pairing import pairing_remedy, seed_remedy

@@ -1,7 +1,5 @@
 """`Peer` snapshots and events."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Nodes that trust the keys of a directory."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator, Callable

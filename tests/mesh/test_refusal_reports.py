@@ -1,7 +1,5 @@
 """A node reports impersonation: replayed announcements, and impostors at a member's endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

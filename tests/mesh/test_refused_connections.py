@@ -1,7 +1,5 @@
 """Connections that are closed on accept appear in the node's refusal counters."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

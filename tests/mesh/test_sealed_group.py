@@ -1,7 +1,5 @@
 """Nodes exchange the keys of a sealed multicast group."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import AsyncExitStack

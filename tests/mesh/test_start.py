@@ -1,7 +1,5 @@
 """A node imports only what discovery needs until it first connects."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

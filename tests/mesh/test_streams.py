@@ -1,7 +1,5 @@
 """Readers of events."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Sets timeouts that are not exposed to users."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from covey.mesh import Node

@@ -5,8 +5,6 @@ counts what a call returned before it was cancelled. So a message that a cancell
 that it queued anyway arrives twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Coroutine, Iterator

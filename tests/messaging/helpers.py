@@ -1,7 +1,5 @@
 """Sockets for tests: connected pairs, and a timeout for everything that is awaited."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable

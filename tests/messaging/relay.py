@@ -1,7 +1,5 @@
 """A relay between a connecting and a bound socket, whose connections a test can cut."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Failed handshakes are charged to their source, and not to anyone else."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Authentication: passwords, certificates, functions, and a ZAP handler."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

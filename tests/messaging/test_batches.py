@@ -1,7 +1,5 @@
 """Sending messages in a batch has the same effect as sending them one by one."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.errors import NotSupportedByType

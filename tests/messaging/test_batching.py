@@ -1,7 +1,5 @@
 """A message that follows a pause leaves at once, even if the program never waits. Bursts share their writes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Queues are bounded in bytes, too."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Closing a socket wakes every task that waits for it, however many tasks close it."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 

@@ -1,7 +1,5 @@
 """DEALER and ROUTER: addresses, and what cannot be routed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 `python -m benchmarks.delivery` does the same with ten million messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

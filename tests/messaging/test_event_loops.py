@@ -1,7 +1,5 @@
 """Sockets and the process around them: several event loops, and children that were forked."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A publisher batches consecutive messages for all subscribers, with no visible effect except speed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What is still delivered after `disconnect`, `unbind`, `close`, or a closing frame of a STREAM."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

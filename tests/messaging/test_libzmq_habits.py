@@ -1,7 +1,5 @@
 """Behaviour of libzmq that no RFC specifies, each compared with the real library."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

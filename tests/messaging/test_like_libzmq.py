@@ -1,7 +1,5 @@
 """Behaviour that libzmq's users rely on, socket type by socket type."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

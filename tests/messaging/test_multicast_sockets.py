@@ -1,7 +1,5 @@
 """Publishers and subscribers over `epgm://` on loopback, and their options, events and counters."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 

@@ -1,7 +1,5 @@
 """CLIENT, SERVER, SCATTER, GATHER, PEER, CHANNEL and STREAM."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

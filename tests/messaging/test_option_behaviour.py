@@ -1,7 +1,5 @@
 """What the patterns' options change."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

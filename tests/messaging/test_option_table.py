@@ -1,7 +1,5 @@
 """The option table is up to date and complete, and mistakes get helpful errors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

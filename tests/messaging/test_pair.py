@@ -1,7 +1,5 @@
 """PAIR: exactly two peers."""
 
-from __future__ import annotations
-
 import asyncio
 
 from covey.messaging import Pair

@@ -1,7 +1,5 @@
 """Pipes: high-water marks, what survives a lost link, what is counted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Any

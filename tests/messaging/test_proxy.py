@@ -1,7 +1,5 @@
 """Proxies: forwarding in both directions, capture, pausing, counters, and stopping without loss."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from random import Random

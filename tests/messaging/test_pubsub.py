@@ -1,7 +1,5 @@
 """PUB, SUB, XPUB and XSUB: topics, slow subscribers, subscriptions that come and go."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

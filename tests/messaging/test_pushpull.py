@@ -1,7 +1,5 @@
 """PUSH and PULL: round-robin, backpressure, and cancellation that loses nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

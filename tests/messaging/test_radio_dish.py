@@ -1,7 +1,5 @@
 """RADIO and DISH on connections and over UDP."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """REQ and REP: lockstep, envelopes, and tasks that share a socket."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

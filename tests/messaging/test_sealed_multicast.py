@@ -1,7 +1,5 @@
 """RADIO and DISH whose multicast is sealed, on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

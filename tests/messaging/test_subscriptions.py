@@ -1,7 +1,5 @@
 """Subscription tables against a model that is too simple to be wrong."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Sockets work under uvloop."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Waiting: waiters wake in FIFO order, and no wake-up is lost to a cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Invalid messages, topics and endpoints are refused with a clear error, and never coerced."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A broker on a node of its own mesh."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 
 import pytest

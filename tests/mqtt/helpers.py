@@ -1,7 +1,5 @@
 """A small MQTT client for tests that exposes raw packets."""
 
-from __future__ import annotations
-
 import asyncio
 
 from covey.mqtt.protocol.packets import (

@@ -1,7 +1,5 @@
 """Limits count memory, unauthenticated clients cost little, and no accepted message is lost without being counted."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """Random packets in random pieces: valid ones arrive whole and in order, and broken ones harm only their sender."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

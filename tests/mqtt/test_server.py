@@ -1,7 +1,5 @@
 """Clients of one broker, with and without other mesh nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

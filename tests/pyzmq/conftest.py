@@ -1,7 +1,5 @@
 """Runs pyzmq programs on covey and on libzmq, in subprocesses because a process can have only one backend."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

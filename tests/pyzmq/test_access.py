@@ -1,7 +1,5 @@
 """Access control of the backend: `inproc://`, ZAP handlers and filters."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.marks import linux_only

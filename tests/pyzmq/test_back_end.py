@@ -1,7 +1,5 @@
 """covey as pyzmq's backend, tested in subprocesses because a process can have only one backend."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """The backend's proxies and pyzmq's devices behave as on libzmq."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.needs("zmq")

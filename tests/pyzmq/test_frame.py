@@ -1,7 +1,5 @@
 """Frames: the bytes that are sent for arrays, and the properties of a sender."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.marks import linux_only

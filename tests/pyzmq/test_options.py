@@ -1,7 +1,5 @@
 """No option of pyzmq is accepted and then ignored, unless it only tunes libzmq."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.needs("zmq")

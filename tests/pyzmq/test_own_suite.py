@@ -1,7 +1,5 @@
 """pyzmq's test suite, which `.ci/run full` downloads: every test that passes with libzmq must pass with covey."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Distributed, multi-process programs from PyPI that use pyzmq run unchanged on covey."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Reports the same errors and warnings as MCAP's own checker, `mcap doctor`."""
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Messages and files for the tests of recordings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The states in which a killed recorder can leave its file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """Connects two mechanisms in memory, with hooks for tampering."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from covey.errors import AuthenticationFailed, HandshakeFailed, PeerRefused

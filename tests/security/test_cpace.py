@@ -1,7 +1,5 @@
 """CPace by the test vectors of its draft (appendix B.1), and with wrong codes and shares."""
 
-from __future__ import annotations
-
 import os
 import random
 

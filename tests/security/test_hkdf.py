@@ -1,7 +1,5 @@
 """Vectors of RFC 5869, appendix A (SHA-256)."""
 
-from __future__ import annotations
-
 import hmac
 
 import pytest

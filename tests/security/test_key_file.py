@@ -1,7 +1,5 @@
 """Permissions, sources and encodings of key files."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

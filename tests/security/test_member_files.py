@@ -1,7 +1,5 @@
 """Which membership applies to which user, and that one which cannot be read is an error."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Outsiders can neither read nor forge the messages of a secret mesh."""
 
-from __future__ import annotations
-
 from uuid import UUID, uuid4
 
 import pytest

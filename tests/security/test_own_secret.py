@@ -1,7 +1,5 @@
 """A node without credentials uses a secret that belongs to its account."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

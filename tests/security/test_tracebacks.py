@@ -1,7 +1,5 @@
 """Crash reports show the locals of every frame: nothing secret may be among them."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An invalid key pair is refused when it is passed in, not when the first peer connects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

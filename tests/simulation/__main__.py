@@ -1,7 +1,5 @@
 """Explores simulated scenarios, and lists the promises that covey breaks in them. Exits with 1 if there are any."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

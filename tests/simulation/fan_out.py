@@ -10,8 +10,6 @@ python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and t
 The third promise, the figures of `benchmarks.fan_out`, has its own tests in `scenarios/test_multicast.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -1,7 +1,5 @@
 """Meshes in typical layouts, and what their nodes report."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import namedtuple
 

@@ -1,7 +1,5 @@
 """Accepting connections, including under a flood of unwanted ones."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack

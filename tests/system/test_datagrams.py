@@ -1,7 +1,5 @@
 """Portable datagram and multicast operations."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

@@ -1,7 +1,5 @@
 """Each test runs in its own process, because limits cannot be restored."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from textwrap import dedent, indent

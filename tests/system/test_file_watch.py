@@ -1,7 +1,5 @@
 """One thread watches all files, and reports a change only once the file is complete."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

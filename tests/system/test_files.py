@@ -1,7 +1,5 @@
 """Portable file operations."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

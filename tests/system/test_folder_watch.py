@@ -1,7 +1,5 @@
 """A folder's watch reports every kind of change, also those behind symbolic links, which inotify does not report."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """This machine's network interfaces, as listed by each method."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

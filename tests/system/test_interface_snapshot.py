@@ -1,7 +1,5 @@
 """All threads and loops of a process share one snapshot, which always equals what the kernel would list."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Keys and the terminal, while a shell moves a program to the background and back."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """covey's files work in homes as people have them: after sudo, on a Kubernetes volume, and with odd variables."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

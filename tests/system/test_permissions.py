@@ -1,7 +1,5 @@
 """Warnings about secrets; `tests/security/test_key_file.py` covers the refusals."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checking whether a port accepts connections."""
 
-from __future__ import annotations
-
 import socket
 import sys
 

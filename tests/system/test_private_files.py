@@ -1,7 +1,5 @@
 """A replaced file keeps its owner, mode and links, and root cannot be led to other files."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """The thread that watches sockets, under a loop that cannot do so itself, like Windows' default loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import select

@@ -1,7 +1,5 @@
 """Servers for protocols and streams, and that nothing in covey accepts in another way."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import re

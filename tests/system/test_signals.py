@@ -1,7 +1,5 @@
 """Which signals cancel a program, and which cancel its cleanup."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Options and calls of sockets that are different, or missing, on some systems."""
 
-from __future__ import annotations
-
 import errno
 import runpy
 import socket

@@ -1,7 +1,5 @@
 """Unix sockets: what systems lack, and how they identify the peer."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

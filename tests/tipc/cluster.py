@@ -1,7 +1,5 @@
 """Clusters for use inside the test kernel: network namespaces that are TIPC nodes, joined by veth pairs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

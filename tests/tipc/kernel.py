@@ -6,8 +6,6 @@ its own tmpfs (`/run`, `$TMPDIR`) and to the share, a host directory made for th
 besides what the command makes, but has what the host's kernel may lack: TIPC, veth, netem.
 """
 
-from __future__ import annotations
-
 import compileall
 import contextlib
 import os

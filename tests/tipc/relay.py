@@ -8,8 +8,6 @@ pytest writes into the share, and logs them as its own. A folder asks for this i
         relay_folder(config, Path(__file__).parent)
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

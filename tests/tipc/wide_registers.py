@@ -1,7 +1,5 @@
 """A workaround for user-mode-linux on CPUs with more registers than it supports; `wide_registers.c` explains why."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs `covey` in a subprocess, as a user would."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """No command lets a peer's name, value or error send control sequences to the terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The ports, passwords and options of `covey mqtt` and `covey agent`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

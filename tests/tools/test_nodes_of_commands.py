@@ -1,7 +1,5 @@
 """A command's node says what it is, which version it runs, and whether it is encrypted."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

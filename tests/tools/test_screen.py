@@ -1,7 +1,5 @@
 """Live views in a shell that moves them to the background and back."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

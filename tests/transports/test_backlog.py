@@ -1,7 +1,5 @@
 """Heartbeats behind a backlog, on real sockets. `scenarios/test_heartbeats.py` has the timing."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

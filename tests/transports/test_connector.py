@@ -1,7 +1,5 @@
 """Reconnect backoff."""
 
-from __future__ import annotations
-
 from covey.transports.connector import Backoff
 
 

@@ -1,7 +1,5 @@
 """Raw peers that misbehave: the socket refuses them, reports it, and keeps serving others."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

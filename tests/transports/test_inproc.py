@@ -1,7 +1,5 @@
 """inproc: names, connecting in any order, passing objects by reference, and additive high-water marks."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """ipc: files, abstract names, wildcards, and stale socket files."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

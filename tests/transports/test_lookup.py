@@ -1,7 +1,5 @@
 """Names are looked up without blocking anything else."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """covey's hidden local sockets and its shared memory give another account no more than the network does."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Two protocols on one port."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

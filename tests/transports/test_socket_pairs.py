@@ -1,7 +1,5 @@
 """Connections within one process that have no address in the kernel."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

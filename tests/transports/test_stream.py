@@ -1,7 +1,5 @@
 """An unexpected error closes the connection, so that the byte stream cannot lose its framing."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """tcp: addresses, host names, proxies and inherited sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

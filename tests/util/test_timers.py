@@ -1,7 +1,5 @@
 """A timer that is postponed only on request, and timeouts that work during cleanup."""
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 

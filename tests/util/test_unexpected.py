@@ -1,7 +1,5 @@
 """Containment of unexpected errors that peers' data may trigger."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

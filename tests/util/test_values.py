@@ -1,7 +1,5 @@
 """Values behave as frozen dataclasses with slots do."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import pickle

@@ -4,8 +4,6 @@
 `await` (`sockets.without_await`), so measured loops must not use any other asyncio feature.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import time

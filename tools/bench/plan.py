@@ -1,7 +1,5 @@
 """The measurement plan for one case."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from .cases import Case

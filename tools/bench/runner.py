@@ -1,7 +1,5 @@
 """Runs measurements sequentially, interleaving the implementations."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 from asyncio.subprocess import Process

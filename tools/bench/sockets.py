@@ -5,8 +5,6 @@ and `recv_multipart` have the same names everywhere. For blocking implementation
 compiled a second time without `async` and `await`.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect

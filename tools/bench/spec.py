@@ -1,7 +1,5 @@
 """A worker's settings, throughput meter and result reporter."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

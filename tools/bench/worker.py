@@ -1,7 +1,5 @@
 """A benchmark worker: `python -m covey.tools.bench.worker`, which reads its spec from standard input."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Reads the agent's TOML file."""
 
-from __future__ import annotations
-
 import os
 import tomllib
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ A message without a cached response counts like a failed handshake. Cached respo
 the forged address of a load balancer cannot lock it out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -1,7 +1,5 @@
 """Chooses addresses for DNS clients on other machines, which may not reach what the agent reaches."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from covey.mesh.catalog.machine import LocalAddress, Networks

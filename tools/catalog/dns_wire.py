@@ -1,7 +1,5 @@
 """Writes DNS responses (RFC 1035). dnspython would need an object for each record, even for those that do not fit."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from functools import lru_cache

@@ -6,8 +6,6 @@
     _NAME._tcp, ._udp   SRV             ports              ADDRESS.addr        A, AAAA    the targets of SRV records
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from struct import pack

@@ -1,7 +1,5 @@
 """The DNS domain of a mesh. This module needs no dnspython."""
 
-from __future__ import annotations
-
 import re
 
 from covey.errors import OptionError

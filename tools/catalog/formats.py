@@ -1,7 +1,5 @@
 """Instances as JSON, as targets for Prometheus and as an inventory for Ansible."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`covey bench`: compare covey with pyzmq on this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

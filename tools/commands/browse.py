@@ -1,7 +1,5 @@
 """`covey browse`: list the services advertised over mDNS on the LAN."""
 
-from __future__ import annotations
-
 import asyncio
 
 import click

@@ -1,7 +1,5 @@
 """`covey demo`: form an encrypted mesh on this machine, and exchange messages."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import tempfile

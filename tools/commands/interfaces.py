@@ -1,7 +1,5 @@
 """`covey interfaces`: list network interfaces, and whether covey uses them."""
 
-from __future__ import annotations
-
 import click
 
 from covey.discovery.interfaces import check_pins, current_candidates

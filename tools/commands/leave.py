@@ -1,7 +1,5 @@
 """`covey leave`: remove a membership."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

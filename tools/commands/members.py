@@ -1,7 +1,5 @@
 """`covey members`: list the machines that are paired with a mesh."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

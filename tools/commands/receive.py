@@ -1,7 +1,5 @@
 """`covey receive`: store the files that members send."""
 
-from __future__ import annotations
-
 import os
 from contextlib import AsyncExitStack
 

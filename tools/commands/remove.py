@@ -1,7 +1,5 @@
 """`covey remove`: exclude paired machines, by giving all the others a new secret."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """`covey serve`: offer a service that is backed by a program."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

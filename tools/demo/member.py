@@ -8,8 +8,6 @@ Before `publish`, all nodes publish probes and report whose probes they receive.
 once every node receives from every other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Starts the demo's nodes, steps them through its phases, and always shuts them down."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -4,8 +4,6 @@ A doctor that answers listens on a port of the range that nodes use. A client th
 port number gets a connection back to that port at its source address, and is sent the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

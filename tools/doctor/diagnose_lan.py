@@ -1,7 +1,5 @@
 """Findings about the LAN and the nodes on it. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from covey.discovery.beacon.codec import PORT

@@ -1,7 +1,5 @@
 """Findings about topic multicast: whether it arrives, and whether the switch floods it. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from covey.mesh.topics.multicast.wire import PORT

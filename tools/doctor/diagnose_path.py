@@ -1,7 +1,5 @@
 """Findings about the path to another host: address, route, loss, packet size, beacons. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_interface
 

@@ -4,8 +4,6 @@ A datagram has `MAGIC`, eight bytes that identify its series, its number and tim
 unchanged, so there is no amplification.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Checks what this host's firewall does to covey's packets. Reading the rules blocks briefly."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 firewalld and ufw replace the kernel's rules at each reload, and firewalld may forbid others to change them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from .facts import FirewallFacts

@@ -9,8 +9,6 @@
            | type | code | checksum | id | seq | cookie | position | zeros ...
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import errno

@@ -1,7 +1,5 @@
 """Checks that a node on this host meets the members that it hears. Unlike reading the firewall, that needs no root."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from covey.endpoint import parse_tcp

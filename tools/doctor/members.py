@@ -1,7 +1,5 @@
 """Asks the mesh for the names of its members and their machines, which DNS often does not know."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Sequence

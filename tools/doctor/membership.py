@@ -1,7 +1,5 @@
 """Checks this machine's own certificate."""
 
-from __future__ import annotations
-
 import time
 
 from covey.errors import OptionError

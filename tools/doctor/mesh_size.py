@@ -1,7 +1,5 @@
 """Compares the size of a mesh with the kernel's limits on this host."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Iterator, Sequence

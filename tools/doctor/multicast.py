@@ -5,8 +5,6 @@ should arrive. Those to the private group reach the other host only if the switc
 see them there. The sender joins its private group because many switches flood just the groups that have no member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """Tests the path to a host where `covey doctor --answer` runs, and to nodes on the LAN."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -17,8 +17,6 @@ without a secret. `door` is the port for the test connections of `connections.py
 `echo.py`.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 from typing import Any, Final

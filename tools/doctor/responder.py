@@ -1,7 +1,5 @@
 """`covey doctor --answer`: the responder for a doctor on another host."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

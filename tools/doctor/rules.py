@@ -4,8 +4,6 @@ The rules are those of `nft --json list ruleset`. Each chain that the kernel app
 match cannot be decided, both outcomes are followed; a chain is reported only if all of them drop the packet.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import ip_address, ip_network

@@ -4,8 +4,6 @@ The output of `iptables-save` is converted, because nft does not show iptables-l
 only the names of some iptables-nft matches.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

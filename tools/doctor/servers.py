@@ -1,7 +1,5 @@
 """Checks the seeds, gossip hubs and etcd servers that the user configured."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from urllib.parse import urlsplit

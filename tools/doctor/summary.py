@@ -1,7 +1,5 @@
 """Selects the findings that concern the user, and sums them up. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The encrypted connection between an inviting and a joining machine (`docs/internals/wire/joining.md`)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Self

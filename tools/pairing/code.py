@@ -1,7 +1,5 @@
 """The short code that a machine uses to join a mesh: a number that identifies the inviter, and two secret words."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import unicodedata

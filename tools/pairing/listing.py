@@ -1,7 +1,5 @@
 """The part of a pairing that gives the new machine an entry in the list of members. All functions block."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import socket

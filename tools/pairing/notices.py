@@ -1,7 +1,5 @@
 """Announces a side of a pairing by datagrams, which take every route of the nodes' beacons."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import struct

@@ -4,8 +4,6 @@ Each side can announce itself, by mDNS and on the routes of beacons, and connect
 pairing therefore needs only one of those ways, and a firewall on only one of the machines does not prevent it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

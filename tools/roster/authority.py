@@ -1,7 +1,5 @@
 """`covey members` and `covey remove` in a mesh with an authority, on the machine that holds it."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

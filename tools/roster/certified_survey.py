@@ -1,7 +1,5 @@
 """Finds out which members of an authority's mesh are running, and which revocation list they use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Finds the authority that this machine holds for a mesh, and this machine's own membership of that mesh."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Names the commands that take the place of `covey members` and `covey remove` in a mesh with pinned keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

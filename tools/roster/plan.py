@@ -1,7 +1,5 @@
 """Decides what `covey remove` would do, refuses what cannot work, and describes the rest."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Stores a removal, tells the running members, and finds out who has applied it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Collection

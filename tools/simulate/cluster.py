@@ -1,7 +1,5 @@
 """A simulated cluster: starts nodes on a network, and injects faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

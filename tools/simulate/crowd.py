@@ -1,7 +1,5 @@
 """The lightweight nodes as a whole: their shared views, and the monitors that are started when a fault occurs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from math import inf

@@ -5,8 +5,6 @@ of a peer table, all nodes on one side of a partition share a `SharedView`. Thei
 modelled only by the time they take (`ChallengeLimiter`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from uuid import UUID
 

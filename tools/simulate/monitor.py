@@ -1,7 +1,5 @@
 """The failure detector of a lightweight node, which runs only while one of its neighbours has a fault."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """The simulated network: hosts, their datagrams and timers, TCP probes, and faults."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from math import inf

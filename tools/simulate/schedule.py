@@ -1,7 +1,5 @@
 """The clock and event queue of a simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import count

@@ -1,7 +1,5 @@
 """Runs a scenario on a simulated cluster, and evaluates what its nodes report."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 from random import Random

@@ -1,7 +1,5 @@
 """A node's counters for Prometheus."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Notices that this machine has lost its own link, so that the status page does not blame the other machines."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

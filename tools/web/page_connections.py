@@ -3,8 +3,6 @@
 A site that points its own name at this machine could otherwise read the responses (DNS rebinding).
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """The token that opens the status page and its endpoints. It is kept in a file, so that it survives restarts."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Connects datagram sockets to the event loop, so that a socket can be replaced without its user noticing."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Iterable

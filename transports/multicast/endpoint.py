@@ -4,8 +4,6 @@
 or a name. The default group is 239.192.0.1. IPv6 groups must be in brackets.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 

@@ -1,7 +1,5 @@
 """The sender and the receiver for a multicast group. Both track changes to their interface (see `tracker`)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack

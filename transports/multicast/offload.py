@@ -1,7 +1,5 @@
 """Sends batches of datagrams with UDP segmentation offload."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections import deque

@@ -1,7 +1,5 @@
 """Converts a socket's options, which have ZeroMQ's names and units, to PGM settings."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from covey.errors import OptionError

@@ -1,7 +1,5 @@
 """Tracks an endpoint's interface as cables are replugged and addresses change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from covey.errors import ResourceError

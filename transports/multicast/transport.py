@@ -1,7 +1,5 @@
 """The schemes `epgm` and `pgm`: publishers send, subscribers receive; bind and connect are equivalent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

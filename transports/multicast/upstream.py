@@ -5,8 +5,6 @@ network loses that request, NAKs and reports arrive a second late, and the strea
 the first datagram has left, each also goes to all hosts on the link, where covey's senders listen.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """A multicast link whose interface is down or has no address yet, as before DHCP has answered."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

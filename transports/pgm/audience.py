@@ -3,8 +3,6 @@
 Flow control cannot tell: it drops exactly those receivers that are behind.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _MAX_RECEIVERS: Final = 4096

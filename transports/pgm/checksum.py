@@ -10,8 +10,6 @@ to `use_numpy`, because importing it here would block a stream. Both implementat
 modulo 65535.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Hot paths use plain ints. Offsets count from the first byte of the PGM header. All fields are in network byte order.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

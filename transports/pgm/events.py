@@ -1,7 +1,5 @@
 """The events and statistics of senders and receivers."""
 
-from __future__ import annotations
-
 import enum
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """A queue in which requesters take turns, so that one receiver's backlog does not delay the repairs of the others."""
 
-from __future__ import annotations
-
 
 class FairQueue:
     """Requested numbers, in request order for each requester. Serving a number satisfies all who have requested it."""

@@ -10,8 +10,6 @@ few seconds, so that everything it sends can still be repaired. Only then does i
 are any, never report (OpenPGM's do not), and send at full speed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

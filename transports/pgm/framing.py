@@ -10,8 +10,6 @@ after a loss, begins there. It is 0xffff if no message starts in the TSDU, and e
 TSDU ends with a message and is not full. Bit 0 of flags is set if more frames of the same message follow.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence

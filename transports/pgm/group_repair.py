@@ -1,7 +1,5 @@
 """The receiver's side of parity repair (RFC 3208 section 11): stores packets and plans parity requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

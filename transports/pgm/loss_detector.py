@@ -14,8 +14,6 @@ A stored range is given up like a requested packet, but its time only runs while
 still working through the gap may hold it for longer than this receiver's timeout, and announces what it has dropped.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Collection
 from itertools import islice

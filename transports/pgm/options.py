@@ -14,8 +14,6 @@
 E marks the last option. Reserved bits are ignored and preserved: OpenPGM sends uninitialized memory in them.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import ClassVar, Final, Self

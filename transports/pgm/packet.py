@@ -31,8 +31,6 @@ A repair differs from its original only in type, trailing edge and checksum. In 
 is a transmission group's first one, with the number of packets wanted minus one in the low bits.
 """
 
-from __future__ import annotations
-
 import struct
 from ipaddress import ip_address
 from itertools import islice

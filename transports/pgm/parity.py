@@ -10,8 +10,6 @@ symbols at 2**0 to 2**(k - 1). So any k symbols determine all others, by Lagrang
 elements and the polynomial 0x11d.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cache, lru_cache
 from typing import Final

@@ -5,8 +5,6 @@ runs in C: all sequences together, all payloads together. Their checksums are al
 sums to zero, so a run of them does too. If it does not, each packet is checked separately.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from functools import lru_cache

@@ -4,8 +4,6 @@
 lost packet is stored as None, so that the loss is reported in order.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from msgspec import Struct

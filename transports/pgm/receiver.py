@@ -4,8 +4,6 @@ After `receive_datagram` or `handle_timer`, its owner must process `next_event`,
 timer to `next_timer`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ With a fixed rate, repairs have a token bucket of that rate, because all receive
 slow port requests more than that, so the requesters take turns.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The settings of senders and receivers. Times are in seconds, sizes in bytes, rates in bytes per second."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from covey.util.values import Value

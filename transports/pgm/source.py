@@ -1,7 +1,5 @@
 """A receiver's state for one source (RFC 3208 section 6)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Timers for PGM: deadlines, SPM heartbeats, round-trip estimation, NAK back-off and rate measurement."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Hashable, Iterator

@@ -4,8 +4,6 @@ A packet is `sport dport | 04 00 | checksum | GSI TSDU-length | sequence | trail
 Within a run, only the checksum, the sequence and the offset differ, so the other fields are packed and summed once.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections import deque

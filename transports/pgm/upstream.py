@@ -1,7 +1,5 @@
 """Builds the packets that a receiver sends to a source: NAKs, SPM requests, poll responses and reports."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ A claim must be confirmed by a second packet if a forgery would be harmful: if i
 can still be repaired, or makes later packets look stale. The source's later claims correct forged ones.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from .packet import precedes

@@ -17,8 +17,6 @@ this node, and a connect to services on this node; `@cluster` is the default. A 
 the whole cluster; libzmq looks in domain 1.0.0, which finds nothing unless nodes were given such addresses by hand.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 

@@ -10,8 +10,6 @@ The topology service reports only their numbers; two requests return the names::
 All integers are in host byte order. Source: linux/tipc.h.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from struct import Struct

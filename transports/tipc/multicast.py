@@ -14,8 +14,6 @@ Datagrams carry RADIO's messages in the format of `udp://` (RFC 48), with TIPC's
 Source: linux/tipc.h (TIPC_GROUP_JOIN), and the section on group messaging of the TIPC programmer's guide.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

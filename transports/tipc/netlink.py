@@ -8,8 +8,6 @@ A message has a header, see `covey.system.netlink`, and then::
 Source: linux/genetlink.h, linux/tipc_netlink.h.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -5,8 +5,6 @@ connection: immediately if the peer's process or socket is gone, within the link
 node is. After all data has been read, reading fails with a reset instead of an end of file.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -20,8 +20,6 @@ the peer of each link that is up (its port field then has the local bearer in th
 Source: linux/tipc.h, and the section on topology tracking of the TIPC programmer's guide.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`tipc://`: stream connections over TIPC."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

@@ -4,8 +4,6 @@ The interface is an address or a name, and is only allowed for multicast. The ho
 brackets) or a multicast group; for bind, also `*` or the name of an interface. Host names are not looked up.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -1,7 +1,5 @@
 """The links of `udp://`. Each wake-up handles many datagrams; one system call sends a run of equal-sized ones."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

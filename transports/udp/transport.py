@@ -1,7 +1,5 @@
 """The scheme `udp`: RADIO connects, DISH and DGRAM bind."""
 
-from __future__ import annotations
-
 from covey.errors import EndpointError
 from covey.transports.link import LinkOwner, LinkSettings
 from covey.transports.transport import GroupLink, StreamOptions

@@ -1,7 +1,5 @@
 """Commands after the handshake: PING, PONG (RFC 37, section "Commands"), JOIN, LEAVE (RFC 48), and covey's MISSED."""
 
-from __future__ import annotations
-
 from struct import Struct
 
 from .constants import CANCEL, JOIN, LEAVE, MISSED, PING, PONG, SUBSCRIBE

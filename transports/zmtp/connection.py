@@ -12,8 +12,6 @@ must send what `data_to_send` still returns, then close.
 Spec: RFC 37; where libzmq deviates, covey follows libzmq.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

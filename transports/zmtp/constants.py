@@ -1,7 +1,5 @@
 """ZMTP protocol constants (RFC 37), including libzmq's deviations."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # Frame flags, RFC 37 section "Framing".

@@ -1,7 +1,5 @@
 """The events that a ZMTP connection reports, other than messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from covey.errors import HandshakeFailed

@@ -11,8 +11,6 @@ A message is `bytes` if it has one frame, and `list[bytes]` if it has several.
 Spec: RFC 37, section "Framing".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from io import BytesIO

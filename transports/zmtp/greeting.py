@@ -10,8 +10,6 @@
 Spec: RFC 37, section "Version Negotiation".
 """
 
-from __future__ import annotations
-
 from covey.errors import HandshakeFailed
 from covey.util.values import Value
 

@@ -3,8 +3,6 @@
 Spec: RFC 37, section "Connection Heartbeating". Times are monotonic seconds.
 """
 
-from __future__ import annotations
-
 
 def earlier(first: float | None, second: float | None) -> float | None:
     """Return the earlier of two times, where None means never."""

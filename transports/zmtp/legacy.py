@@ -9,8 +9,6 @@
 Spec: RFC 13.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from struct import Struct
 

@@ -1,7 +1,5 @@
 """Splits runs of messages with identical layout, typical of telemetry, in bulk with `struct`."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import chain
 from struct import Struct

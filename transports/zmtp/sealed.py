@@ -4,8 +4,6 @@ If frames are sealed separately, the flags inside the seal mark parts and comman
 Command"; libzmq marks a command with flag 2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import cast
 

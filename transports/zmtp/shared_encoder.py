@@ -1,7 +1,5 @@
 """Encodes a batch once for many connections, for publishers whose subscribers get the same messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from .frames import Message, encode_messages

@@ -14,8 +14,6 @@ force them could bypass all security.
 Spec: RFC 37 section "Backwards Interoperability", RFC 15, RFC 13.
 """
 
-from __future__ import annotations
-
 from covey.errors import HandshakeFailed
 from covey.util.values import Value
 

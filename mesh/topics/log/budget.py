@@ -4,8 +4,6 @@ A *viewer* is a cursor with `latest` or `max_age`, which may skip messages. A *c
 connection that needs all of the same messages. `overlap.py` applies the decisions that are made here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from itertools import accumulate
 from typing import Final

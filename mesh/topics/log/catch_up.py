@@ -1,7 +1,5 @@
 """Selects the batches with which a new cursor begins: kept values, first messages, or the replay after an exit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from covey.util.values import Value

@@ -4,8 +4,6 @@ Each is a MessagePack array that begins with its tag. Its first byte is therefor
 frames of keepers, traffic reports and interests.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated, Final
 

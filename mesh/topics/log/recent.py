@@ -1,7 +1,5 @@
 """The batches that a publisher holds for subscriptions that have no cursor yet."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence

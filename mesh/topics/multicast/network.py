@@ -1,7 +1,5 @@
 """Finds the link that a connection uses, and opens the sockets of a feed on it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network

@@ -8,8 +8,6 @@ A receiver gets all frames that are queued after it was admitted. It may also be
 probe; the feed then waits for that. Timeouts count ticks, so a publisher that stalls does not blame its receivers.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

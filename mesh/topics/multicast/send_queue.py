@@ -1,7 +1,5 @@
 """Cuts the frames that a feed's cursor has sent into records. It drops nothing that a receiver needs."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What `Recipients` tells traffic reports about one topic."""
 
-from __future__ import annotations
-
 from covey.util.values import Value
 
 

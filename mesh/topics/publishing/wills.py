@@ -1,7 +1,5 @@
 """The last words that a publisher has set. They are no messages, but state that is sent ahead of the cursors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from covey.errors import MessageTooLarge, OptionError

@@ -1,7 +1,5 @@
 """Slows down a publisher whose `wait=True` messages fill a subscription."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from math import inf

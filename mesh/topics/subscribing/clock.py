@@ -1,7 +1,5 @@
 """The offset between a publisher's clock and this node's."""
 
-from __future__ import annotations
-
 import time
 
 from covey.system.suspend_clock import ClockSteps

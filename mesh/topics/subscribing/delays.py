@@ -1,7 +1,5 @@
 """Detects messages that arrive late, and steps of the system clock, which would make all messages look late."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from math import inf

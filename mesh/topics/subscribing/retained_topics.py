@@ -4,8 +4,6 @@ The file has a line for each change, and the last line of a topic counts (`docs/
 append, so they need no lock. A file that cannot be used is ignored, and each program then knows only its own reads.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

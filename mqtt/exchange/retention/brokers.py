@@ -1,7 +1,5 @@
 """What the exchange needs of the other brokers, with which `cluster/` works."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 from uuid import UUID

@@ -4,8 +4,6 @@ A value can reach a broker as a live message, as a kept value, from a keeper and
 subscriber should get it once, and the current value last.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

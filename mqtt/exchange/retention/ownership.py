@@ -5,8 +5,6 @@ message whose owner is gone adopts it. If several do, the one with the smallest 
 the deletions.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

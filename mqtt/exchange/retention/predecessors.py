@@ -4,8 +4,6 @@ A value is recognized by its publisher and timestamp, which no later clock chang
 is recognized by its data and its original timestamp, and last words after a death by their author.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterator
 from struct import Struct

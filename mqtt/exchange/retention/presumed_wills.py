@@ -3,8 +3,6 @@
 Such a will is only *presumed*, because the broker may be cut off with its clients still connected.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Any

@@ -4,8 +4,6 @@ Such values come from the programs themselves or from keepers. Other brokers sen
 applied it in this way.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Any

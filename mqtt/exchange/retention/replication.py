@@ -4,8 +4,6 @@ The statement with the latest time wins. Where a broker knows that this gives th
 statement: it states its own message again, with a still later time.
 """
 
-from __future__ import annotations
-
 import math
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """The messages retained by clients, across all brokers. No I/O."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import OrderedDict

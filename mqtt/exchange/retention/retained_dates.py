@@ -5,8 +5,6 @@ probably corrected the clock. While the clock is evidently behind them, they cou
 can correct its date for the rest of the run.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A topic's value reaches a broker from its own clients, as a statement of another
 words from the mesh, in any order. `docs/internals/ordering.md` lists the rules that decide which is current.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from uuid import UUID

@@ -1,7 +1,5 @@
 """What all parts of `Retention` work with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 from uuid import UUID

@@ -4,8 +4,6 @@ A program may forget the value that has replaced a retained message, and a node 
 have been cut off.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 from uuid import UUID
 

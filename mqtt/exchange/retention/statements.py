@@ -3,8 +3,6 @@
 These classes are part of the protocol between brokers, so a new field needs a default.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 from uuid import UUID
 

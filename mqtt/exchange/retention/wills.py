@@ -1,7 +1,5 @@
 """The wills of a broker's clients, which other members publish if the broker dies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from uuid import UUID
 

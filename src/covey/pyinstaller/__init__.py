@@ -4,8 +4,6 @@ PyInstaller finds this package by the entry point `pyinstaller40`, and reads the
 modules that a program imports.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Contexts: the state shared by a program's sockets, and the means to terminate them all."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The state of a socket, shared by all pyzmq objects that shadow it."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import errno

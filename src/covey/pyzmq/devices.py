@@ -3,8 +3,6 @@
 They use the sockets' cores, not the methods of pyzmq's classes, which return futures in `zmq.asyncio`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, cast
 

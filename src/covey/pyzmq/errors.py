@@ -1,7 +1,5 @@
 """Conversion of covey's errors to pyzmq's."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

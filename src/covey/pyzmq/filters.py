@@ -1,7 +1,5 @@
 """libzmq's filters for incoming connections: by address for `tcp://`, and by process for `ipc://`."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network

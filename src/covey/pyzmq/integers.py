@@ -1,7 +1,5 @@
 """The conversion that pyzmq applies to the numbers that it passes to libzmq."""
 
-from __future__ import annotations
-
 _C_INT = range(-(1 << 31), 1 << 31)
 
 

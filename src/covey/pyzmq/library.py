@@ -1,7 +1,5 @@
 """Functions and constants of libzmq itself."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from covey.security.curve.keys import CurveKeys

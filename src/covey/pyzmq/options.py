@@ -1,7 +1,5 @@
 """Maps libzmq's socket option numbers and units to covey's options."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from functools import cache

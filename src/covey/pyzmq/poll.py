@@ -1,7 +1,5 @@
 """Waiting for several sockets and file descriptors."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ millions of messages per second, that is most of the work. So each socket has it
 its queues. They call pyzmq's methods for all other cases. Subclasses with their own `send` or `recv` do not get them.
 """
 
-from __future__ import annotations
-
 import sys
 from asyncio import Future, get_running_loop
 from collections import deque

@@ -8,8 +8,6 @@
 For pytest, the fixture `covey_network` does the same for one test. It is available wherever covey is installed.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """covey's fixture for pytest, which finds it by the package's entry point."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

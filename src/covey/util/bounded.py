@@ -1,7 +1,5 @@
 """Size-limited tables, for entries that untrusted peers can create, and that departed nodes leave behind."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 

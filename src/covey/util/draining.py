@@ -4,8 +4,6 @@ Services, `on_message` callbacks and the gateways for MQTT and HTTP all stop in 
 pass on or drop what has not started, and give what is running to `drain`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from math import inf

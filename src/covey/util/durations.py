@@ -3,8 +3,6 @@
 NaN compares false with everything, so a single one among the deadlines of a node would hide all later ones.
 """
 
-from __future__ import annotations
-
 from math import inf, nan
 
 from covey.errors import OptionError

@@ -1,7 +1,5 @@
 """Makes text safe to log or print, since a peer may have put line breaks and terminal sequences into it."""
 
-from __future__ import annotations
-
 
 def printable(text: str) -> str:
     """Return the text with control characters escaped."""

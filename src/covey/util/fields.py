@@ -1,7 +1,5 @@
 """Bounds-checked reading of fields from received messages."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from uuid import UUID
 

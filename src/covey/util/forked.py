@@ -7,8 +7,6 @@ The child then closes covey's sockets. The kernel keeps a connection open as lon
 peers would not notice that a process was killed while one of its children is still running.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterable

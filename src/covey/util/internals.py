@@ -4,8 +4,6 @@ A new version of Python may change any of them. `tests/util/test_internals.py` h
 other module uses one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import asyncio.staggered
 import dis

@@ -1,7 +1,5 @@
 """Provides covey's loggers, which escape their records because those may quote a peer."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

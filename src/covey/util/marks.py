@@ -3,8 +3,6 @@
 For asyncio programs, they only improve the errors for a wrong `await` or `for`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Literal
 

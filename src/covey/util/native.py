@@ -3,8 +3,6 @@
 gevent's versions let other greenlets run while one waits. An event loop that several threads share needs the originals.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Token buckets. Times are monotonic seconds."""
 
-from __future__ import annotations
-
 from math import inf
 
 from covey.util.bounded import BoundedTable

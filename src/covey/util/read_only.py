@@ -1,7 +1,5 @@
 """A dict that cannot be changed. Unlike a `MappingProxyType`, it can be copied and pickled."""
 
-from __future__ import annotations
-
 from typing import Any, NoReturn
 
 

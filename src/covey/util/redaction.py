@@ -1,7 +1,5 @@
 """Keeps passwords out of error messages and `repr`."""
 
-from __future__ import annotations
-
 
 def without_password(address: str) -> str:
     """Return a URL or `HOST:PORT` with `...` in place of any `USER:PASSWORD` before its host.

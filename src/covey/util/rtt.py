@@ -1,7 +1,5 @@
 """Estimates round-trip times, so that retries wait longer while replies are slow."""
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 

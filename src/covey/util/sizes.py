@@ -1,7 +1,5 @@
 """Formats numbers of bytes."""
 
-from __future__ import annotations
-
 
 def size_text(size: float) -> str:
     """Return a number of bytes with its unit."""

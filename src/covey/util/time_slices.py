@@ -7,8 +7,6 @@ loop for long, the call therefore sleeps for a small share of that time.
 The calls of one loop share that pause. Otherwise one slow reader would block the loop during the pause of another.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -9,8 +9,6 @@ The recovery depends on what failed:
 - **A task that serves one request ends**, and its waiter is notified (`ContainedTasks`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time

@@ -4,8 +4,6 @@
 removes an entry, because that would hide a broken promise.
 """
 
-from __future__ import annotations
-
 import ast
 import enum
 import inspect

@@ -1,7 +1,5 @@
 """Scripts find the same JSON fields, exit statuses and HTTP routes. Every command runs as a user would run it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

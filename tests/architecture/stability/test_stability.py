@@ -1,7 +1,5 @@
 """What the manual has promised still exists, and files of the first version still open."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

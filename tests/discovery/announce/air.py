@@ -1,7 +1,5 @@
 """Announcers on a simulated link with a manual clock, packet loss and capture."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from uuid import UUID

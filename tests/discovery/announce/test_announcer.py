@@ -1,7 +1,5 @@
 """Which nodes an announcer accepts as present, and which it rejects."""
 
-from __future__ import annotations
-
 from uuid import UUID, uuid4
 
 import pytest

@@ -1,7 +1,5 @@
 """Members with long-term keys discover each other without revealing their identities to others."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

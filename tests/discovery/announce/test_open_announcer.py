@@ -1,7 +1,5 @@
 """Spoofing in meshes without a secret."""
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

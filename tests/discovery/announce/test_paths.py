@@ -1,7 +1,5 @@
 """Two nodes move between UDP and a hub without flapping."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes that learn of each other from a third party, and verify that by datagram."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from uuid import UUID, uuid4
 

@@ -1,7 +1,5 @@
 """Reports about suspect nodes, in every kind of mesh."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """Cards and notices on the wire."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """Flood detection, and how the kernel applies the filter."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from math import inf
 from uuid import uuid4
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from covey.discovery.beacon.routes import BeaconRoute, Mode, plan_routes
 from covey.system.interface_record import Flag, Hardware, Interface
 

@@ -1,7 +1,5 @@
 """Signed beacons: which member may announce what for whom."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

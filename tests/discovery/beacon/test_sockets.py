@@ -1,7 +1,5 @@
 """When the sockets of a beacon are read."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

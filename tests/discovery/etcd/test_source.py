@@ -1,7 +1,5 @@
 """etcd as a backend, against a real etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

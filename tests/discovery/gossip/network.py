@@ -1,7 +1,5 @@
 """Gossip cores that are connected without I/O, on a simulated clock."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
 from random import Random

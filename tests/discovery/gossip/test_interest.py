@@ -1,7 +1,5 @@
 """Hubs forward a refresh only to the clients that need it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from covey.discovery.mdns.service import Service, browsed_type, full_type, short_name, short_type

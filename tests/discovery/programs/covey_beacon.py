@@ -6,8 +6,6 @@ Prints `{"ready": [interfaces]}` once the first beacon is out, then `{"uuid", "e
 sighting. Ends, with its goodbye, when standard input closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

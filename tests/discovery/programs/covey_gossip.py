@@ -3,8 +3,6 @@
 Prints `{"hub": endpoint}` once at work, then `{"uuid", "endpoint"}` per sighting, until standard input closes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

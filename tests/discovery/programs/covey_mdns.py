@@ -4,8 +4,6 @@ A node prints `{"ready": name}` once it is registered and `{"uuid", "endpoint"}`
 prints its events. Both end when standard input closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

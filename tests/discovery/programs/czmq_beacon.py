@@ -4,8 +4,6 @@ Prints `{"ready": address}`, then `{"heard": hex, "source": address}` per beacon
 ZSYS_IPV4_MCAST_ADDRESS mean what they mean to czmq.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import sys

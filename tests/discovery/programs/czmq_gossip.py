@@ -3,8 +3,6 @@
 Prints `{"port": number}` (0 when connecting), then `{"key", "value"}` per tuple that is delivered.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import sys

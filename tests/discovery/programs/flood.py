@@ -10,8 +10,6 @@ So the kernel gets fifty of one length per call and splits them on arrival (UDP_
 are sent individually.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -3,8 +3,6 @@
 Prints `{"ready": address}`, then `{"heard": hex, "source": address}` per beacon.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 import sys

@@ -6,8 +6,6 @@ given. Zyre comes with Ingescape. Prints `{"uuid": ...}`, then each event:
 stops the node.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import sys

@@ -1,7 +1,5 @@
 """Two members and a hub on the loopback: calls that are answered directly, through the relay, or not at all."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import ChainMap

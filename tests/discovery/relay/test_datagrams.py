@@ -1,7 +1,5 @@
 """Hubs forward datagrams between the members that have opted in, and return the others."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """A hub splices two connections on the loopback, and forwards their data."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Which new machines a hub joins with the members that invite them."""
 
-from __future__ import annotations
-
 from covey.discovery.relay.switchboard import MAX_GUESSES, MAX_INVITATIONS, Invitations
 
 

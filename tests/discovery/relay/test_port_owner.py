@@ -1,7 +1,5 @@
 """A padded query tells a path that loses full packets from a node that is only busy."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """Which requests a hub accepts, where it rings a member, and its limits."""
 
-from __future__ import annotations
-
 import random
 from uuid import UUID
 

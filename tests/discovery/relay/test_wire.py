@@ -1,7 +1,5 @@
 """Messages between members and a relay."""
 
-from __future__ import annotations
-
 import random
 from uuid import UUID
 

@@ -5,8 +5,6 @@ COUNT`, it whispers that many numbered messages to the peer, waits for the reply
 time. Anomalies (a reordered message, an unknown sender, a lost member) are listed in `anomalies`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

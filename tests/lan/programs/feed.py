@@ -4,8 +4,6 @@ Argument: a JSON object with `subscribers` (0 for the publisher), and further ar
 Credentials come from the environment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

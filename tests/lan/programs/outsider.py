@@ -8,8 +8,6 @@ each further input line, and runs until its input ends. Only the rates limit its
 spare CPU time for it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import select

@@ -4,8 +4,6 @@ The radio prints the key material for the dish, and then sends numbered messages
 messages that it received and the numbers of repaired and lost packets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

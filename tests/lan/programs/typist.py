@@ -4,8 +4,6 @@ Each REPLY is typed when its PROMPT appears, in the given order. The terminal's 
 status is the command's, or 70 if it exited before the last prompt.
 """
 
-from __future__ import annotations
-
 import os
 import pty
 import sys

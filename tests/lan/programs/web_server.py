@@ -1,7 +1,5 @@
 """Answers HTTP at port 8080 with its host name. SIGUSR1 makes `/health` fail, and SIGTERM ends it at once."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

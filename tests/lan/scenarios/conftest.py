@@ -1,7 +1,5 @@
 """Shared fixtures for tests with nodes on the test LAN."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Members meet although a revocation has given them different secrets for their announcements."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

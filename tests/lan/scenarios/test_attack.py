@@ -1,7 +1,5 @@
 """An attacker captures and injects traffic while two members exchange messages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

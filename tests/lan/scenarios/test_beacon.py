@@ -1,7 +1,5 @@
 """Beacons between hosts, and interoperability with other implementations."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from uuid import UUID, uuid4

@@ -1,7 +1,5 @@
 """Members on separate LANs know each other even without a connection."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

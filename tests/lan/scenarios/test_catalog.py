@@ -1,7 +1,5 @@
 """The recipes of `docs/catalog.md`, with the real programs on several hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

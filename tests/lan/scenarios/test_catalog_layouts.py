@@ -4,8 +4,6 @@ Each layout has a machine with a server on all addresses, and one more server fo
 the answers of a client's agent and of a new `covey find` are compared with real connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Addresses and interfaces that change under running nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

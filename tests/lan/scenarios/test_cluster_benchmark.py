@@ -1,7 +1,5 @@
 """The benchmark against Serf keeps working. Its figures need an idle machine, so they are not checked."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

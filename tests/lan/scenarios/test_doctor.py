@@ -1,7 +1,5 @@
 """Broken LANs: the doctor names what is wrong with each."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Two separate LANs that are joined only by etcd."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

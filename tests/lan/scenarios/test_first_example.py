@@ -1,7 +1,5 @@
 """The first example that users see, run unchanged."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

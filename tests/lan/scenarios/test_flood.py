@@ -1,7 +1,5 @@
 """Tens of thousands of forged and mutated beacons, as fast as one host can send them."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

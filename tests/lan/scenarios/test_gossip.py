@@ -1,7 +1,5 @@
 """Gossip between hosts on separate links, and interoperability with czmq's zgossip."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from uuid import uuid4

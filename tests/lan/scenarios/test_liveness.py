@@ -1,7 +1,5 @@
 """Failure detection across hosts: a real kernel refuses connections to a killed node."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conftest import LanFactory

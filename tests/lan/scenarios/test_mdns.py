@@ -1,7 +1,5 @@
 """mDNS between hosts, and interoperability with Avahi."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """Advertised services and browsers follow the network."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Discovery across LANs that share no broadcast domain."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A node whose secret is mounted as one file, as Docker Compose does."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

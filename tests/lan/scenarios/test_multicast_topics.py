@@ -3,8 +3,6 @@
 These tests need a kernel, and must not depend on pace. The simulator's `test_multicast.py` has those that do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

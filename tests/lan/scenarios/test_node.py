@@ -1,7 +1,5 @@
 """Nodes on separate hosts: discovery, failure detection, and what an eavesdropper sees."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Wherever two nodes can meet by beacons or mDNS, a plain code pairs their machines."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

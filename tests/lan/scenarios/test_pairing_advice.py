@@ -1,7 +1,5 @@
 """Unpaired machines print the command to pair them, and their running programs meet afterwards."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Protected meshes on each discovery backend: what a capture reveals, and revoked members."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path

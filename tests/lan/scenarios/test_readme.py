@@ -1,7 +1,5 @@
 """The README's commands and programs, run as written. A machine that is not paired must read nothing."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

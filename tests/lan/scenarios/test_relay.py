@@ -3,8 +3,6 @@
 What waits for a protocol's timer is in `tests/simulation/scenarios/test_relays.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

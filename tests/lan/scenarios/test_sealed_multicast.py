@@ -1,7 +1,5 @@
 """Sealed RADIO and DISH over lossy EPGM: retransmissions carry the original ciphertext."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

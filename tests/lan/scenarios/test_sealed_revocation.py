@@ -1,7 +1,5 @@
 """Sealed multicast after a member is removed: its keys, process and socket are useless to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

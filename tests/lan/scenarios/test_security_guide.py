@@ -1,7 +1,5 @@
 """Follows an authority's part of docs/membership.md, command by command."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

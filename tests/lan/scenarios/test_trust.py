@@ -1,7 +1,5 @@
 """Meshes with pinned keys and with certificates, on separate hosts."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from pathlib import Path

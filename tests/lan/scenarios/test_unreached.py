@@ -1,7 +1,5 @@
 """Nodes that are announced but unreachable are reported with the reason."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

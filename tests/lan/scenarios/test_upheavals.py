@@ -1,7 +1,5 @@
 """Simultaneous and consecutive faults, and the events that nodes report."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

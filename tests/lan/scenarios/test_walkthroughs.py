@@ -1,7 +1,5 @@
 """The commands of `docs/agent.md` and `docs/discovery.md` print what those pages show."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Interoperability with Zyre, by beacons and in gossip mode with either side as the hub."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

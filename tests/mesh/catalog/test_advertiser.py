@@ -1,7 +1,5 @@
 """The names and properties that mDNS announces for offers. `tests/lan/scenarios/test_catalog.py` asks Avahi."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.discovery.mdns import Service

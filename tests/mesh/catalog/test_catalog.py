@@ -1,7 +1,5 @@
 """What nodes see of each other's ports and machines."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The choice among a node's addresses, in generated networks."""
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 
 from hypothesis import given

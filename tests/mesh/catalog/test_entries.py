@@ -1,7 +1,5 @@
 """The state of a port while its node's addresses change."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """Offers with their health checks, against servers in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

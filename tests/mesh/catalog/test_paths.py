@@ -1,7 +1,5 @@
 """What probes cost, and what the programs behind offered ports notice of them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Which of our addresses a peer can reach."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.mesh.connections.addresses import OwnAddresses

@@ -1,7 +1,5 @@
 """A dead node costs few calls through hubs, because every member would make them at the same hubs."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.discovery.relay.client import RelayClient

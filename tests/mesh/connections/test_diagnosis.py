@@ -1,7 +1,5 @@
 """A node without peers explains the likely reason."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """A node connects to another one that cannot connect to it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """How a silent peer is probed depends on the path to it."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, MagicMock
 

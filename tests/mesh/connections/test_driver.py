@@ -1,7 +1,5 @@
 """Whether newly found nodes accept connections."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from functools import partial

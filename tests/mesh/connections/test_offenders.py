@@ -1,7 +1,5 @@
 """Network trouble between members is not reported as refused access."""
 
-from __future__ import annotations
-
 from covey.errors import HandshakeTimeout, ProtocolError
 from covey.mesh.trust.authorization import _is_offence
 

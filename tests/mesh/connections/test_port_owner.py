@@ -1,7 +1,5 @@
 """An open port counts only for the node that owns it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """The listening ports of a node."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack

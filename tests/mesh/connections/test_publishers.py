@@ -1,7 +1,5 @@
 """Choosing the peers whose topics a node reads."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

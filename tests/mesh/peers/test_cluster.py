@@ -1,7 +1,5 @@
 """Failure detection in whole meshes. Every node runs the real protocol on a seeded, simulated network."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.discovery.announce.wire import Suspicion

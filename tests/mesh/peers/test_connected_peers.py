@@ -1,7 +1,5 @@
 """Verdicts on covey peers: they rest on evidence."""
 
-from __future__ import annotations
-
 from math import inf
 
 from msgspec.structs import replace

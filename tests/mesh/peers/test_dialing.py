@@ -1,7 +1,5 @@
 """Which route a dial tries first, and how dial-backs to nodes that never answer slow down."""
 
-from __future__ import annotations
-
 from math import inf
 from os import urandom
 from uuid import UUID

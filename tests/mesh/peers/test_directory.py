@@ -1,7 +1,5 @@
 """The directory of a node."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """When peers that are known by their announcements alone are evasive, and when they are gone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Checks become brief only while many peers are reported, and none of them wrongly."""
 
-from __future__ import annotations
-
 from covey.mesh.peers.mass_failure import MassFailure
 
 

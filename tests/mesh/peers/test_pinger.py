@@ -1,7 +1,5 @@
 """The pings and indirect probes of a silent peer."""
 
-from __future__ import annotations
-
 from collections import deque
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """One peer's record, its endpoints, and the times of plain ZRE peers."""
 
-from __future__ import annotations
-
 from math import inf
 from unittest.mock import Mock
 from uuid import UUID

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from math import inf
 from random import Random
 from uuid import UUID

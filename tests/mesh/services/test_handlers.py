@@ -1,7 +1,5 @@
 """Services with `type=`, and the warning for a handler that expects the request itself."""
 
-from __future__ import annotations
-
 import functools
 import threading
 from dataclasses import dataclass

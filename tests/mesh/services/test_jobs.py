@@ -1,7 +1,5 @@
 """Jobs distributed over the providers of a service."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

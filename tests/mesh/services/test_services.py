@@ -1,7 +1,5 @@
 """Services between nodes on the loopback interface of an isolated network."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The two ends of topics without a node around them."""
 
-from __future__ import annotations
-
 import inspect
 from uuid import uuid4
 

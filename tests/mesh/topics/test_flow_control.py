@@ -1,7 +1,5 @@
 """Backpressure, conflation, flushing and leaving, between a real publisher and a real reader."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from random import Random

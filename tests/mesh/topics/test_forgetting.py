@@ -1,7 +1,5 @@
 """What a publisher forgets stays forgotten, even by keepers that were away."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Subscriptions that return only the newest message of each topic."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Patterns of topics."""
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """`Node.publish_many` between two nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

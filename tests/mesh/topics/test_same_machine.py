@@ -1,7 +1,5 @@
 """Nodes of one machine exchange large messages in shared memory."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

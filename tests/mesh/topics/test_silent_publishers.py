@@ -1,7 +1,5 @@
 """Subscribers connect only to nodes that publish."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

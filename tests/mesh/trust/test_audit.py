@@ -1,7 +1,5 @@
 """Counting refusals, and rate-limiting their reports."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.mesh import Offence, Refused

@@ -1,7 +1,5 @@
 """A member's state across restarts and clock changes."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

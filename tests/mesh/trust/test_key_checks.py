@@ -1,7 +1,5 @@
 """Keys that were copied to another machine, or removed from the mesh."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

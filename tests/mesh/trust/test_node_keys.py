@@ -1,7 +1,5 @@
 """The mechanisms that members with long-term keys accept from each kind of client."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Every change of trust ends every kind of open connection that it no longer permits, and no other."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

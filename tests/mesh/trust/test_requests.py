@@ -1,7 +1,5 @@
 """Messages between members and hubs cannot be forged, in any security mode."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

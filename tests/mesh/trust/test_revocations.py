@@ -1,7 +1,5 @@
 """When a connected member's certificate is replaced, the new one applies to existing state."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator

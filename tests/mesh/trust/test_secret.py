@@ -1,7 +1,5 @@
 """Admission and identity in a mesh with a shared secret."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import AsyncExitStack

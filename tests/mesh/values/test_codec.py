@@ -1,7 +1,5 @@
 """Values on the wire."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import enum

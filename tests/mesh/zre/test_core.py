@@ -1,7 +1,5 @@
 """The node's state machine, alone and in a simulated network."""
 
-from __future__ import annotations
-
 import random
 from uuid import UUID
 

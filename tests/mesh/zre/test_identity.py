@@ -1,7 +1,5 @@
 """A node's ZRE identity, and validation of other nodes' identities."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """The ZRE codec."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """pyre's sequence numbers wrap at 65535 and all others at 65536; no message is lost with either."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from uuid import UUID
 

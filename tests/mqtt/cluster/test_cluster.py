@@ -1,7 +1,5 @@
 """Several brokers that serve the same clients."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """Delivery of the mesh's messages and kept values to clients with any number of filters."""
 
-from __future__ import annotations
-
 import random
 import time
 from itertools import product

@@ -1,7 +1,5 @@
 """The order of queued work, and what happens when it is slow."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What stored sessions get from programs across an orderly restart of their broker."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

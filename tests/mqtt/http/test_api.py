@@ -1,7 +1,5 @@
 """Topics and services by HTTP, and MQTT over WebSocket with paho's client, which browsers' clients resemble."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io

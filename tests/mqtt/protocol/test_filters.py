@@ -1,7 +1,5 @@
 """MQTT topic filters, and the level trees compared with a naive matcher."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """MQTT 5 properties passing through the mesh."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Parsing packets from a stream, however it is fragmented."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

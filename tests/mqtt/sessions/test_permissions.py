@@ -1,7 +1,5 @@
 """A guest's permissions apply to every protocol of the broker, and to every source of messages."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64encode

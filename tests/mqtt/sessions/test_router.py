@@ -1,7 +1,5 @@
 """What subscriptions cost their client and the broker."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

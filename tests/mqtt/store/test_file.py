@@ -1,7 +1,5 @@
 """The file of a broker, and the retained messages in it."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sqlite3

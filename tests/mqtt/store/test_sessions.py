@@ -1,7 +1,5 @@
 """Persistent sessions that outlive their broker."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

@@ -3,8 +3,6 @@
 Python imports this module automatically when its folder is on PYTHONPATH, including in subprocesses.
 """
 
-from __future__ import annotations
-
 import builtins
 import ctypes.util
 import errno

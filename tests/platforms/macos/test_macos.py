@@ -1,7 +1,5 @@
 """Tests under the emulation of macOS in `sitecustomize.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

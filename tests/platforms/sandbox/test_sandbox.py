@@ -1,7 +1,5 @@
 """Tests in sandboxes that forbid netlink, which Linux uses to list network interfaces, or that lack socket options."""
 
-from __future__ import annotations
-
 import errno
 import json
 import sys

@@ -4,8 +4,6 @@
 Android. It replaces this process.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

@@ -3,8 +3,6 @@
 In the second case, a line on standard input closes the console.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Runs Python for Windows under wine on the test network, alongside Linux programs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import AsyncIterator, Iterator, Sequence

@@ -1,7 +1,5 @@
 """An echo server on covey or libzmq sockets: `echo.py tcp covey|libzmq`, `echo.py datagrams FROM TO`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

@@ -3,8 +3,6 @@
 In the last mesh it sets last words, and exits without a goodbye when it reads a line.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Adds documented Windows behaviour of sockets and files that wine lacks. Run this first."""
 
-from __future__ import annotations
-
 import builtins
 import errno
 import io

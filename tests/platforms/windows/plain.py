@@ -1,7 +1,5 @@
 """`covey.blocking` on Windows: answers two questions, then passes messages between threads, and prints their sum."""
 
-from __future__ import annotations
-
 import threading
 
 import covey.blocking as covey

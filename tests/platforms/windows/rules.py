@@ -1,7 +1,5 @@
 """Checks the documented differences between Windows and Linux, and prints a line for each."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import socket

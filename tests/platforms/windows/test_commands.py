@@ -1,7 +1,5 @@
 """The command line on Windows, together with the one on Linux."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

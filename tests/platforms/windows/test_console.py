@@ -1,7 +1,5 @@
 """Commands on a Windows console, and the programs that they start."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Network interfaces on Windows, where the display names differ from the names that the API takes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

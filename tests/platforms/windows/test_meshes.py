@@ -1,7 +1,5 @@
 """A Windows node and a Linux node join one mesh on a loopback, and use its features."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Programs without asyncio on Windows, where threads cannot wait for an event loop's descriptor."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

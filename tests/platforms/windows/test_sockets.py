@@ -1,7 +1,5 @@
 """covey's sockets on Windows, connected to those on Linux and to libzmq on Windows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path

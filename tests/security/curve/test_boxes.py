@@ -1,7 +1,5 @@
 """Buffered boxes produce the same bytes as PyNaCl's checked functions, and reject the same input."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

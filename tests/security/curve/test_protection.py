@@ -1,7 +1,5 @@
 """Key files with a protected secret."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

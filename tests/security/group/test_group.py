@@ -1,7 +1,5 @@
 """Senders, members, outsiders and removed members, without a network."""
 
-from __future__ import annotations
-
 import copy
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """NOISE under real sockets on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """The public Noise test vectors."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

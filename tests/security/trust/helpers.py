@@ -1,7 +1,5 @@
 """An authority, members and their signed documents, for tests."""
 
-from __future__ import annotations
-
 from covey.security.curve.keys import CurveKeys
 from covey.security.trust.certificate import Certificate, RevocationList, key_id
 from covey.security.trust.permissions import UNRESTRICTED, Permissions

@@ -1,7 +1,5 @@
 """The announcement side of a member of a mesh with an authority."""
 
-from __future__ import annotations
-
 from covey.security.curve.keys import CurveKeys
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret
 from covey.security.trust.certificate import RevocationList

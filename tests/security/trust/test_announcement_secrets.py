@@ -1,7 +1,5 @@
 """Secrets of announcements: a new one with each revocation list."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

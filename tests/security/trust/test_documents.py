@@ -1,7 +1,5 @@
 """Certificates, revocation lists, requests and memberships: their content, and that it cannot be altered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

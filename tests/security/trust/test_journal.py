@@ -1,7 +1,5 @@
 """Concurrent and interrupted commands, and what the journal keeps of them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

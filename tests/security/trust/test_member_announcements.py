@@ -1,7 +1,5 @@
 """Announcements of members with long-term keys: who can read them, and what others can do with them."""
 
-from __future__ import annotations
-
 import os
 from uuid import uuid4
 

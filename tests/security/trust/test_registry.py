@@ -1,7 +1,5 @@
 """Membership at a given time."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.errors import ProtocolError

@@ -1,7 +1,5 @@
 """An authority's new key."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Signed announcements that only members can open."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.security.trust import signed_seal

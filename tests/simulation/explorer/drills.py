@@ -5,8 +5,6 @@ leaves the network, the security mode, the clocks and its own parameters to the 
 All invariants apply, and most drills rely on them. What a drill expects beyond that is a violation under its own name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -4,8 +4,6 @@ A fault is an async method that takes its victim and a duration, and has undone 
 faults wait for a *moment* such as a handshake, and often provoke it, because random times rarely hit one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import itertools

@@ -3,8 +3,6 @@
 A member's *inbox* is a prefix that only it subscribes to by name. An *order* is a new topic below it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from math import inf

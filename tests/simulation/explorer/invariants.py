@@ -39,8 +39,6 @@
 The timers of a node that has left may take 3 s to expire. A drill (`drills.py`) adds a promise under its name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter

@@ -1,7 +1,5 @@
 """The networks on which scenarios run."""
 
-from __future__ import annotations
-
 from covey.mesh.topics.log import cursor, log, recent
 from covey.mesh.topics.publishing import batching, recipient
 from covey.system import folder_watch

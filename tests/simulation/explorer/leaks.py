@@ -1,7 +1,5 @@
 """Finds the tasks, timers and sockets that a process should no longer have."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections import Counter

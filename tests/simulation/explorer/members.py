@@ -1,7 +1,5 @@
 """A member of the mesh, which may be restarted, and each of its runs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter, defaultdict

@@ -4,7 +4,6 @@ Each changes covey in memory. Most replace or wrap one attribute, so that they s
 those that sit in the middle of a function replace a piece of its text.
 """
 
-from __future__ import annotations
 import __future__
 
 import asyncio

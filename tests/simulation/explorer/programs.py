@@ -1,7 +1,5 @@
 """What members do with their nodes. Each program takes a `Run`, and reports what it sees to the invariants."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

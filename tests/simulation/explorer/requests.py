@@ -1,7 +1,5 @@
 """Numbered calls, streams and jobs, and the invariants that their handlers and outcomes must satisfy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """One seed's scenario: members start, faults strike, the network heals, members depart, and two return for a trial."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """The security modes: each gives members their credentials, and some can change them while the mesh runs."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -1,7 +1,5 @@
 """Short-lived publishers, which send a few readings with `wait=True` and end at once. They deliver them, or say so."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from math import inf

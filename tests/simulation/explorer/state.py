@@ -29,8 +29,6 @@ Readers may differ only on a topic on which holders disagree in one of these way
 may also differ about a value that a wrong clock has put into the future, once its date has come.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Numbered messages, and the invariants that each message of a subscription must satisfy."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 

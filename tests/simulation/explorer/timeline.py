@@ -1,7 +1,5 @@
 """What happened in a scenario: its readable history, its violations, and a digest that identifies the run."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 import zlib

@@ -5,8 +5,6 @@ rarely bring those together, and a later restart often erases the damage. A *tri
 fault, its victim and its timing to the seed, and lets nothing else happen before the invariants are checked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A model of a single MQTT broker: who must receive what. It shares no code with covey's broker."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

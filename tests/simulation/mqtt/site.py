@@ -1,7 +1,5 @@
 """Brokers on simulated hosts, and an MQTT client that acknowledges and records whatever it gets."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 

@@ -4,8 +4,6 @@ Clients connect to one of three *places*. With a single broker, all places are t
 `MQTT_MODEL_SEEDS=1000 pytest tests/simulation -k mqtt_model` tries more sequences.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """A slow subscriber or an overloaded device holds up neither a broker's other clients nor its own recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Messages between brokers that are cut off from each other, or restart."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

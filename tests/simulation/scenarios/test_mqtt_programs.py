@@ -1,7 +1,5 @@
 """What MQTT clients and the mesh's programs see of each other when one side comes and goes."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

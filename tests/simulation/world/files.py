@@ -1,7 +1,5 @@
 """Replaces the long-running threads that work on files. The files themselves are real."""
 
-from __future__ import annotations
-
 from contextvars import copy_context
 
 from covey.system import file_watch

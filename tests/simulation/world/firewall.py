@@ -1,7 +1,5 @@
 """Connection tracking, for hosts and routers."""
 
-from __future__ import annotations
-
 from math import inf
 
 from .network import ICMP, TCP, UDP

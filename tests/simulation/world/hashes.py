@@ -1,7 +1,5 @@
 """Hashes covey's objects by number instead of address, so that sets of them have the same order in every run."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Machines: their interfaces, routes, ports and processes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import cache
 

@@ -1,7 +1,5 @@
 """An event loop whose clock jumps to the next event. All simulated processes and kernels share it."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Replaces functions for as long as a world runs, also where covey's modules hold them under names of their own."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 import sys

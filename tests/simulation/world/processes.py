@@ -1,7 +1,5 @@
 """A simulated process: the tasks, callbacks and sockets that are stopped or killed together."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextvars import Context

@@ -1,7 +1,5 @@
 """Routers between a link and its uplink, with an optional firewall or address translation."""
 
-from __future__ import annotations
-
 from .firewall import Firewall
 from .hosts import Host
 from .network import ICMP, UDP

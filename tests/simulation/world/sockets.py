@@ -1,7 +1,5 @@
 """What all simulated sockets share: descriptors, options and binding. Their methods are those of `socket.socket`."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

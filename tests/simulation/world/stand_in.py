@@ -1,7 +1,5 @@
 """The thread that answers roll calls. No simulated thread can wait in a socket, so kernel events run its steps."""
 
-from __future__ import annotations
-
 from contextvars import Context
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """Stream sockets: the system calls on top of `tcp.Connection`."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

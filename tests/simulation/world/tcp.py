@@ -3,8 +3,6 @@
 Congestion control is a plain AIMD, and a segment may be larger than a packet, as with segmentation offload.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections import deque

@@ -1,7 +1,5 @@
 """The world: builds networks, runs a scenario in virtual time, and cleans up after it."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -1,7 +1,5 @@
 """The tests in this folder run in the test kernel."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Endpoint parsing, compared with libzmq's."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable

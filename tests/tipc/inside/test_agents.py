@@ -1,7 +1,5 @@
 """The command line on two TIPC nodes that have no IP at all, not even loopback."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from covey.transports.tipc.availability import probe
 from tests.tipc.cluster import Cluster
 from tests.tipc.inside.conftest import TOLERANCE_MS

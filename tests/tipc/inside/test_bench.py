@@ -1,7 +1,5 @@
 """`covey bench tipc`: compared with libzmq in the same kernel."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Nodes of a cluster that have no IP find each other."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Checks the assumptions that the other tests in this folder make about the guest."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """covey and Debian's libzmq over TIPC, on two nodes whose link loses and delays frames."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

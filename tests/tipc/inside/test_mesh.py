@@ -1,7 +1,5 @@
 """Nodes of a mesh on two TIPC nodes that have no IP between them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Multicast across two nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

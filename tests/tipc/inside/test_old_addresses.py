@@ -1,7 +1,5 @@
 """Nodes that were given addresses of the old kind, zone.cluster.node, for which libzmq's forms were made."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

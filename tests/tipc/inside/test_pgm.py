@@ -1,7 +1,5 @@
 """PGM over links that lose, delay, duplicate and reorder packets, which the host's kernel cannot imitate."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """RADIO and DISH on two nodes, over a communication group and over a service range."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Every socket type over stream connections between two nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Any

@@ -1,7 +1,5 @@
 """The mesh benchmark, which compares covey with zenoh."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

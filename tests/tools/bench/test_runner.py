@@ -1,7 +1,5 @@
 """Smoke tests: every case runs briefly with every implementation. Speed is not checked."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 

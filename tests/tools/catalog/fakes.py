@@ -1,7 +1,5 @@
 """A catalog whose content a test sets."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from covey.mesh.catalog.index import InstanceIndex

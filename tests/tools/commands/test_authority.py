@@ -1,7 +1,5 @@
 """`covey authority` at the second step: after a renewal, a restore or a rejoin, and with a wrong clock."""
 
-from __future__ import annotations
-
 import io
 import json
 import shlex

@@ -1,7 +1,5 @@
 """One machine invites another; both commands run as processes with separate home directories."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """`covey join` and `covey authority`, in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

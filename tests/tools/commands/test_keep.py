@@ -1,7 +1,5 @@
 """`covey keep` on a disk that becomes full."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

@@ -1,7 +1,5 @@
 """`covey keys` as a user runs it."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

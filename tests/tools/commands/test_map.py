@@ -1,7 +1,5 @@
 """`covey map`: jobs in, results out."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`covey offer`, `covey find`, and the agent's options for them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """The commands used together, as processes on a private loopback."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`covey serve`: the program that answers a call."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

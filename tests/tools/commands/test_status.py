@@ -1,7 +1,5 @@
 """`covey status` and `covey leave`, for an account and for the machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Invalid input and system errors produce one line with the problem and its fix, and exit status 2."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

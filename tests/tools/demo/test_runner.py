@@ -1,7 +1,5 @@
 """The demo with real members on a private loopback, including its failure cases."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

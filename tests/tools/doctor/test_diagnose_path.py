@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from covey.tools.doctor.diagnose_path import diagnose_neighbour_paths, diagnose_path

@@ -1,7 +1,5 @@
 """The doctor's remedies use the program that manages the firewall."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.tools.doctor.facts import FirewallFacts

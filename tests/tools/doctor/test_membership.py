@@ -1,7 +1,5 @@
 """The doctor's findings about this machine's certificate."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The doctor's queries of the kernel, the resolver and TCP ports, on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Parsing the qdiscs and filters that `tc` reports."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

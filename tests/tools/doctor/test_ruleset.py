@@ -1,7 +1,5 @@
 """Evaluating the output of `iptables-save` against packets."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The doctor omits what is not in use, but never a fault, and ends with a verdict."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """The short code as people type it."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.errors import OptionError

@@ -1,7 +1,5 @@
 """What each side of an invitation stores and reports, with both sides in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """A machine joins with a code, and finds the inviter by mDNS on the test network."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The passphrase prompt of a joining machine, on a terminal."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -1,7 +1,5 @@
 """`covey members` and `covey remove` in a mesh with an authority or pinned keys."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

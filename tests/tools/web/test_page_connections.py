@@ -1,7 +1,5 @@
 """Requests that the status page answers, and those that it refuses."""
 
-from __future__ import annotations
-
 import socket
 
 import aiohttp

@@ -1,7 +1,5 @@
 """The token of the status page and its endpoints."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 

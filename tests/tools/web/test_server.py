@@ -1,7 +1,5 @@
 """The HTTP endpoints for a node's status."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import AsyncIterator

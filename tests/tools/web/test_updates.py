@@ -1,7 +1,5 @@
 """The updates that status pages receive."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from covey.transports.multicast.pgm_receiver import DatagramBatch
 
 

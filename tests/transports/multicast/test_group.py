@@ -1,7 +1,5 @@
 """Every kind of multicast socket follows its machine's interfaces."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

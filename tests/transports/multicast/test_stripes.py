@@ -1,7 +1,5 @@
 """Several sockets hold a stream that one could not, and return it in order."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Measures work in a way that does not depend on machine load."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import FrameType
 from typing import Any

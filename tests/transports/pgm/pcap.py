@@ -1,7 +1,5 @@
 """Reads the captures: PGM packets out of UDP or IP protocol 113, over IPv4 and IPv6."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A deterministic network of PGM senders and receivers: one clock, one seed, no sockets."""
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

@@ -1,7 +1,5 @@
 """What happens when a sender ends while a receiver is behind."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.transports.pgm import constants as c

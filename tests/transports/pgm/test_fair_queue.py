@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from covey.transports.pgm.fair_queue import FairQueue
 
 

@@ -4,8 +4,6 @@ Nothing in PGM proves who sent a packet, so anyone on the link can write data in
 remedy). Any other forged claim is corrected by the source's later packets.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from typing import Any

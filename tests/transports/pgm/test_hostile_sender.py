@@ -1,7 +1,5 @@
 """Under forged requests and reports, a sender's stream continues and its responses stay bounded."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

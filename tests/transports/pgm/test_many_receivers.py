@@ -1,7 +1,5 @@
 """The cost of repairs and requests with one sender and twenty receivers that lose packets independently."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

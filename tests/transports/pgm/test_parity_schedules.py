@@ -1,7 +1,5 @@
 """Conversations with parity on a simulated network: wrap, late join, restart, duplication, several receivers."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from covey.transports.pgm.options import Fragment
 from covey.transports.pgm.receive_window import Fragmented, ReceiveWindow
 from covey.transports.pgm.settings import ReceiverSettings

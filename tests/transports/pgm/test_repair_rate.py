@@ -1,7 +1,5 @@
 """The repairs of a sender with a fixed rate are bounded, and shared fairly."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.transports.pgm import constants as c

@@ -1,7 +1,5 @@
 """Whole conversations on a simulated network: seeded, so that every failure is reproducible."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

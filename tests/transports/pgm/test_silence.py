@@ -1,7 +1,5 @@
 """An unthrottled sender loses nothing when its receivers' reports stop for a while."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.transports.pgm.settings import ReceiverSettings, SenderSettings

@@ -1,7 +1,5 @@
 """A listening end that speaks several mechanisms, byte by byte."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.security.choice import ServerChoice

@@ -1,7 +1,5 @@
 """The connection core: handshakes of every mechanism, traffic, commands, hostile bytes."""
 
-from __future__ import annotations
-
 import functools
 
 import pytest

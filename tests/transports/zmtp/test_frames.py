@@ -1,7 +1,5 @@
 """Frames: any chunking of any stream decodes to the same messages, and nothing but ProtocolError escapes."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from random import Random

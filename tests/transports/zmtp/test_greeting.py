@@ -1,7 +1,5 @@
 """The 64-byte greeting, and malformed ones."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

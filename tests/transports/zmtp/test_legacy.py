@@ -1,7 +1,5 @@
 """Peers of ZMTP 1.0 and 2.0, and the 3.0 forms: scripted byte by byte, as libzmq serves them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A batch is encoded once, however many connections it goes to."""
 
-from __future__ import annotations
-
 from covey.transports.zmtp.frames import Message, encode_messages
 from covey.transports.zmtp.shared_encoder import SharedEncoder
 

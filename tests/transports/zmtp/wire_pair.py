@@ -1,7 +1,5 @@
 """Two connection cores wired back to back, without a socket or a clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from covey.errors import CoveyError

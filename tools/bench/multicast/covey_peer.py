@@ -1,7 +1,5 @@
 """covey's PUB and SUB over epgm, opened through the public API."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -3,8 +3,6 @@
 The first host sends one stream to the others; some cases add packet loss.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A virtual Ethernet segment with hosts, made of network namespaces and separate from the machine's own interfaces."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

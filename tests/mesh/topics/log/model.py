@@ -1,7 +1,5 @@
 """Runs a log, its multiplexers and their readers under random faults, and compares them with what was published."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from itertools import count

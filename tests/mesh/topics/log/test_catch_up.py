@@ -1,7 +1,5 @@
 """Kept values queued for a late subscriber, and messages published meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Lets nodes of one process use multicast topics on the loopback."""
 
-from __future__ import annotations
-
 from covey.system.interface_lookup import interface_addresses
 from tests.mesh.topics.multicast.patience import be_patient
 

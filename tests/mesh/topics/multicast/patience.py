@@ -1,7 +1,5 @@
 """Keeps feeds running on a loaded machine, for tests in real time. The simulator tests the real time limits."""
 
-from __future__ import annotations
-
 from covey.mesh.topics.multicast import tuning
 
 _LIMITS = {

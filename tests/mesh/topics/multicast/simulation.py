@@ -1,7 +1,5 @@
 """A feed on a simulated link, without sockets or clocks. One step is a fifth of a tick."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from itertools import count

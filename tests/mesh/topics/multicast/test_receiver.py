@@ -1,7 +1,5 @@
 """A member delivers only what its publisher sent, in bounded memory."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Only present members can read a feed, and none of them can speak for the publisher."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """A feed delivers every frame once and in order, whatever happens to its datagrams."""
 
-from __future__ import annotations
-
 from copy import copy
 from random import Random
 

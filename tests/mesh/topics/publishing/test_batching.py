@@ -1,7 +1,5 @@
 """Batches, and the memory use and counters of a node's topics."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import tracemalloc

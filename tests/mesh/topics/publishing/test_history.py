@@ -1,7 +1,5 @@
 """How stored messages are sent to subscribers, and who vouches for them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Consecutive messages of any size reach every kind of subscriber once and in order, or are counted as missed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

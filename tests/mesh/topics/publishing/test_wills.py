@@ -1,7 +1,5 @@
 """The last words that a publisher holds."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.errors import MessageTooLarge, OptionError

@@ -1,7 +1,5 @@
 """The rule for the current value of a topic."""
 
-from __future__ import annotations
-
 import time
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """A message that arrives by a second route is delivered only if the subscription has nothing newer."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from itertools import pairwise

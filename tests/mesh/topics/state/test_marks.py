@@ -1,7 +1,5 @@
 """What is written into a mark can be read from it."""
 
-from __future__ import annotations
-
 import pytest
 
 from covey.mesh.topics.state.current import current_of

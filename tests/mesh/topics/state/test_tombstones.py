@@ -1,7 +1,5 @@
 """Tombstones, which other nodes can forward but not forge."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

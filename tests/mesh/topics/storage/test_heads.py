@@ -1,7 +1,5 @@
 """How a keeper finds the current values in its file."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Keepers: what they store, and whom they serve."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The file with the deletions that a keeper could not apply yet."""
 
-from __future__ import annotations
-
 import errno
 import os
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The file of a keeper: what it stores, deletes and returns."""
 
-from __future__ import annotations
-
 import os
 import random
 import sqlite3

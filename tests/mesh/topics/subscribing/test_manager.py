@@ -1,7 +1,5 @@
 """Reading other nodes' topics, from real publishers."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

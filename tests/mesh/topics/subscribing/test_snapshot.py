@@ -1,7 +1,5 @@
 """What `Node.get` returns."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Traffic as reported by the publishers."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Last words, which never replace a newer value."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

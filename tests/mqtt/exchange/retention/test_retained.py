@@ -1,7 +1,5 @@
 """The lifetime of retained messages, and the ordering of updates."""
 
-from __future__ import annotations
-
 import time
 from uuid import UUID
 
