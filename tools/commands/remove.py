@@ -103,7 +103,8 @@ def command(
             write_notice(
                 f"no other machine knows yet; to tell them when they return, leave a program running: {agent}"
             )
-        return 1 if is_only_one or spread.lagging or busy or unasked else 0
+        may_still_be_admitted = spread.lagging or busy or unasked
+        return 1 if is_only_one or may_still_be_admitted else 0
 
     return run_interruptible(remove)
 
