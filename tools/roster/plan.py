@@ -166,7 +166,9 @@ class Plan:
 
 def _unlisted_folders(mesh: str) -> Iterator[str]:
     """Yield the folders of this machine's memberships that have a secret, but no list."""
-    for store in stores() if is_folder_name(mesh) else ():
+    if not is_folder_name(mesh):
+        return
+    for store in stores():
         folder = store.folder(mesh)
         has_secret = os.path.lexists(os.path.join(folder, SECRET_FILE))
         if has_secret and not os.path.lexists(os.path.join(folder, MEMBER_FILE)):

@@ -8,7 +8,9 @@ def without_password(address: str) -> str:
     """
     scheme, separator, rest = address.partition("://")
     if not separator or ":" in scheme:
-        scheme, separator, rest = "", "", address
+        scheme = ""
+        separator = ""
+        rest = address
     credentials, _, host = rest.rpartition("@")
     user, colon, _ = credentials.partition(":")
     is_path = "/" in user
