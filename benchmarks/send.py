@@ -596,8 +596,9 @@ def _print_tables(arguments: argparse.Namespace) -> None:
                 case, receivers, arguments.link, arguments.megabytes, arguments.files, arguments.folder
             )
             _print_row(_row(name, setup))
-        print()
     if cases := [case for case in arguments.cases if case in COMPARISONS]:
+        if len(cases) < len(arguments.cases):
+            print()
         _print_row(["case", "program", "result"])
         _print_row(["---"] * 3)
         for case, name in itertools.product(cases, arguments.programs):

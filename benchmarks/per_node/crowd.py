@@ -16,7 +16,7 @@ from covey.discovery.announce.wire import Census
 from covey.discovery.gossip import wire as gossip
 from covey.discovery.gossip.source import GossipSource
 from covey.errors import CoveyError
-from covey.mesh.members.interface import Members
+from covey.mesh.members.for_topics import MembersForTopics
 from covey.mesh.peers.member_queries import MemberQueries
 from covey.mesh.peers.ping_schedule import PingSchedule
 from covey.mesh.peers.ring import Ring
@@ -69,7 +69,7 @@ class Crowd:
         """Make crowd nodes behave as if they had met each other."""
         _replace(Announcer, "met", self._count)
         _replace(Announcer, "heard", self._count)
-        _replace(Members, "is_mesh_large", lambda *_: True)
+        _replace(MembersForTopics, "is_mesh_large", lambda *_: True)
         _replace(MemberQueries, "ask", lambda *_: None)
         _replace(CensusExchange, "handle_census", lambda *_, **__: None)
         _replace(CensusExchange, "census_for", self._census_for)

@@ -8,7 +8,6 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.messaging.pauses import Pauses
 from covey.util import timeouts, timers
 from covey.util.logs import get_logger
 
@@ -68,6 +67,10 @@ class Subscribers:
             is_patient: whether to wait for the busy ones, and for all whose prefixes match.
             is_reliable: whether to wait for all that may want a topic. Otherwise only distant and solicited ones count.
         """
+        from covey.messaging.pauses import (
+            Pauses,  # A node that has no connection loads nothing of `messaging`.
+        )
+
         self._owed = self._publication.owed_topics()
         socket = self._publication.socket
         pauses = Pauses(socket.changed, _FIRST_PAUSE)

@@ -90,7 +90,7 @@ def _extra_items(kind: Any) -> Any:
     """Return the type of the values of a `TypedDict`'s undeclared keys; None if it names none."""
     extra = getattr(kind, "__extra_items__", None)
     # `typing` has `NoExtraItems` only from Python 3.15 on, and `typing_extensions` has its own.
-    return None if extra is Never or repr(extra).endswith(".NoExtraItems") else extra
+    return None if extra is Never or repr(extra).endswith("NoExtraItems") else extra
 
 
 def _typed_dict(kind: Any, fields: dict[str, Any]) -> Any:

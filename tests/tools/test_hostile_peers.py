@@ -87,6 +87,9 @@ RUNS: dict[str, list[Run]] = {
     "keys": [Run("keys show {folder}/key"), Run("keys show {folder}/key --json"), Run("keys list {folder}")],
     "browse": shows("browse _evil._tcp --wait 3"),
     "doctor": [Run("doctor --wait 1"), Run("doctor --wait 1 --json")],
+    # These need a paired mesh. They print peers' names through `write_table` and `write_notice`, which escape them.
+    "members": [],
+    "remove": [],
     # These print nothing from peers, or only signed documents whose strings must be printable.
     **{
         verb: []

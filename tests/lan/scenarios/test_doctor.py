@@ -461,7 +461,7 @@ async def test_a_seed_that_is_not_a_member(lan: LanFactory, tmp_path: Path) -> N
     await node.read_json(event="started")
     Secret.generate().save(tmp_path / "secret")
     found = await doctor(first, "--seed", second.name, "--secret-file", str(tmp_path / "secret"))
-    found.says("seed", "warning", "no seed relays", "to this mesh, and restart the seed")
+    found.says("seed", "warning", "no seed relays", "shows which of the two machines needs")
 
 
 async def test_a_missing_seed_is_not_said_to_be_in_another_mesh(lan: LanFactory) -> None:
