@@ -68,7 +68,7 @@ def test_seeds_keep_every_promise(seeds):
 
 
 @pytest.mark.parametrize(
-    ("seed", "kind"), [(2, "wrong clock"), (3067, "missed will"), (31101, "stored will")]
+    ("seed", "kind"), [(8153013, "wrong clock"), (3067, "missed will"), (31101, "stored will")]
 )
 def test_an_accepted_disagreement_is_reported_without_failing(explore_forked, seed, kind):
     output = explore_forked("--seeds", seed, "--state")
