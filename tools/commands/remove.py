@@ -69,7 +69,7 @@ def command(
                     "nothing was changed, because this membership is read-only; run this with sudo"
                 )
             write_progress("looking for members")
-            survey = await take_survey(node, wait)
+            survey = await take_survey(node, wait, awaits_silent=True)
             plan = Plan(survey, names, options)
             if plan.former:
                 write_notice(f"already removed: {plan.names(plan.former)}")

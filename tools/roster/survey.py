@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
 
+_SILENCE_TIME = 5.0
+"""Seconds within which a member that has just been cut off counts as lost. Until then, it seems to be busy."""
 _LISTENING_TIME = 1.0
 """Seconds in which members with a newer secret answer. They are no peers, so discovery does not wait for them."""
 _COMPARISON_TIME = 3.0
@@ -130,14 +132,21 @@ def keeper_of(node: Node) -> RosterKeeper:
     return keeper
 
 
-async def take_survey(node: Node, wait: float) -> Survey:
-    """Find the running members, and compare lists with them. Raises CoveyError if this machine is no member."""
+async def take_survey(node: Node, wait: float, *, awaits_silent: bool = False) -> Survey:
+    """Find the running members, and compare lists with them. Raises CoveyError if this machine is no member.
+
+    Args:
+        awaits_silent: whether to wait until the silent members have answered, are lost, or have proved busy.
+    """
     keeper = keeper_of(node)
     while True:
         before = await current_listing(keeper)
         await asyncio.gather(
             wait_until_complete(node, wait), look_for_busy(node), asyncio.sleep(_LISTENING_TIME)
         )
+        if awaits_silent:
+            until = asyncio.get_running_loop().time() + _SILENCE_TIME
+            await node._running.discovery.absent.wait(lambda member: member.is_busy, until=until)
         await wait_for_slow_link(node)
         await wait_for_announced(node)
         roster = (await current_listing(keeper)).roster

@@ -175,3 +175,15 @@ async def test_a_removal_that_cannot_work_changes_nothing(paired, tmp_path):
     assert "no list of members" in await refusal(copy, "cellar")
     await (await copy.start("agent", "--json")).read_json(event="entered")
     assert "add --unlisted" in await refusal(office, "cellar")
+
+
+async def test_a_machine_that_has_just_lost_its_cable_counts_as_off(paired):
+    office, cellar, desktop, _ = await paired("office", "cellar", "desktop", "laptop")
+    for machine in (office, cellar, desktop):
+        await machine.serve()
+    assert await office.may_call(desktop)
+    assert await office.may_call(cellar)
+    desktop.host.cut()
+    removal = await office.run("remove", "laptop")
+    assert removal.status == 0, removal.errors
+    assert "still admitted by desktop" in removal.output
