@@ -117,6 +117,8 @@ class NamedPaths:
         self._by_dialer: dict[tuple[bytes, str], Pipe] = {}
         """The latest accepted connection of each connecting socket, by its `DIALER` and user id."""
         self._skipped: set[Pipe] = set()
+        self._on_closed: dict[Callable[[], None], set[Pipe]] = {}
+        """The pipes for which each callback of `call_when_closed` still waits."""
         self._timer: asyncio.TimerHandle | None = None
 
     @classmethod
@@ -133,6 +135,14 @@ class NamedPaths:
     def call_on_recovery(self, pipe: Pipe, callback: Callable[[], None]) -> None:
         """Call `callback` whenever a watched connection is no longer skipped."""
         self._paths[pipe].on_recovery = callback
+
+    def call_when_closed(self, endpoint: str, callback: Callable[[], None]) -> None:
+        """Call `callback` once the connections that were accepted at an endpoint so far are closed."""
+        accepted = {pipe for pipe in self._paths if pipe.endpoint == endpoint and not pipe.connecting}
+        if accepted:
+            self._on_closed[callback] = accepted
+        else:
+            callback()
 
     # -- connections that begin and end
 
@@ -207,6 +217,11 @@ class NamedPaths:
         dialer = _dialer_of(pipe)
         if dialer is not None and self._by_dialer.get(dialer) is pipe:
             del self._by_dialer[dialer]
+        for callback, pipes in list(self._on_closed.items()):
+            pipes.discard(pipe)
+            if not pipes:
+                del self._on_closed[callback]
+                callback()
         if not self._paths and self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -234,8 +249,7 @@ class NamedPaths:
     def _on_timer(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(_CHECK_INTERVAL, self._on_timer)
         with contained("the connections of a named socket"):
-            # The node reports no change of trust to a socket that has withdrawn its name, but is still sending.
-            if any(path.is_suspended or pipe.leaving for pipe, path in self._paths.items()):
+            if any(path.is_suspended for path in self._paths.values()):
                 self._connections.recheck()
             else:
                 self.check()

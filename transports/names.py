@@ -83,6 +83,8 @@ class BoundName(Value):
     """Returns whether the peer with a user id may be connected now."""
     withdraw: Callable[[], None]
     """Withdraws the name."""
+    release: Callable[[], None]
+    """Ends the calls of `recheck`, once the name is withdrawn and its last connection is closed."""
     mesh: MeshView
     listener_id: bytes = b""
     """Tells this socket from earlier and later owners of its port."""

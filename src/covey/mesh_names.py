@@ -104,6 +104,7 @@ async def _undone_if_cancelled[T](
 
 def _discard(offer: BoundName) -> None:
     offer.withdraw()
+    offer.release()
     for listening in offer.listening:
         listening.sock.close()
 

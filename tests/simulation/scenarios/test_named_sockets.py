@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import covey
+from covey.mesh.sockets import SocketNames
 from covey.messaging.events import Disconnected
 from tests.simulation import TCP, simulated
 from tests.simulation.meshes import SEED
@@ -531,3 +532,24 @@ async def test_a_node_without_a_tcp_address_causes_one_warning(world, monkeypatc
     await asyncio.sleep(30)
     (warning,) = warnings_in(caplog)
     assert "TIPC" in warning
+
+
+# -- closing
+
+
+@either_end_binds
+@pytest.mark.parametrize("calls", [1, 2])
+@simulated
+async def test_a_closing_socket_uses_its_node_until_its_backlog_is_sent(world, sender_binds, calls):
+    sender, receiver = await pair(hosts_on(world, world.link()), sender_binds)
+    receiver.process.call(setattr, receiver.socket, "rcvhwm", 1)
+    names = await sender.process.run(SocketNames.of(sender.process.node))
+    sent = await sender.send(3, size=500_000)
+    closing = [sender.process.run(sender.socket.close(30_000)) for _ in range(calls)]
+    await asyncio.sleep(1)
+    assert names.is_used
+    receiver.collect()
+    await asyncio.gather(*closing)
+    await asyncio.sleep(1)
+    assert receiver.numbers == sent
+    assert not names.is_used

@@ -180,11 +180,32 @@ async def test_a_closing_socket_sends_its_backlog_only_to_a_member(world, tmp_pa
     worker = await members.start(name, covey.Pull, binds=not sender_binds, rcvhwm=1)
     sent = await office.send(3, size=500_000)
     closing = office.process.run(office.socket.close(30_000))
-    await asyncio.sleep(1)
+    await asyncio.sleep(1.2)  # The removal then falls between two periodic checks of the connection.
     assert not closing.done()
     await members.remove_laptop(office)
-    await asyncio.sleep(1)
+    await asyncio.sleep(0.01)
     worker.collect()
     unsent = await closing
     await asyncio.sleep(5)
     assert (worker.numbers == sent, unsent == 0) == (name == "cellar",) * 2
+
+
+@pytest.mark.promise("removal")
+@pytest.mark.parametrize("name", ["cellar", "copy"])
+@simulated
+async def test_a_closing_socket_in_a_handshake_sends_its_backlog_only_to_a_member(world, tmp_path, name):
+    members = Members(world, tmp_path)
+    office = await members.start("office", covey.Push, binds=False)
+    worker = (await members.start(name, covey.Pull, binds=True)).collect()
+    await office.process.run(office.socket.disconnect(NAME))
+    worker.process.stop()
+    await office.process.run(office.socket.connect(NAME))
+    sent = await office.send(0.5)
+    closing = office.process.run(office.socket.close(30_000))
+    await asyncio.sleep(0.1)
+    await members.remove_laptop(office)
+    await asyncio.sleep(0.1)
+    worker.process.resume()
+    unsent = await closing
+    await asyncio.sleep(5)
+    assert (worker.numbers, unsent) == ((sent, 0) if name == "cellar" else ([], len(sent)))
