@@ -312,6 +312,31 @@ async def test_get_and_its_command_do_not_wait_for_an_unrelated_suspended_member
     assert (count, world.now - started_at > 2) == (1 + is_needed, is_needed)
 
 
+@pytest.mark.parametrize("way", ["method", "command"])
+@simulated
+async def test_get_and_its_command_wait_for_a_suspended_keeper_that_only_new_members_know(
+    world, tmp_path, capsys, way
+):
+    lan = world.link()
+    keeper, writer = [await world.host(name, lan).start_node() for name in "ab"]
+    await keeper.enter(keeper.call(keeper.node.keeper, "state/", tmp_path / "state.db"))
+    await writer.run(writer.node.retain("state/target", 21))
+    writer.kill()
+    await asyncio.sleep(10)
+    new = await world.host("new", lan).start_node()
+    await new.run(new.node.publish("state/status", "online", keep=True))
+    await asyncio.sleep(0.5)
+    keeper.stop()
+    world.loop.call_later(3, keeper.resume)
+    if way == "method":
+        reader = await world.host("c", lan).start_node()
+        count = len(await reader.run(reader.node.get("state/")))
+    else:
+        await run_command(world.host("c", lan), get, "state/", discover="beacon")
+        count = len(capsys.readouterr().out.splitlines())
+    assert count == 2
+
+
 @pytest.mark.parametrize("seed", range(6))
 @SECRETS
 @simulated
