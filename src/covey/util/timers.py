@@ -172,7 +172,7 @@ async def growing_timeout(seconds: Callable[[], float]) -> AsyncIterator[None]:
     def check() -> None:
         due = started_at + seconds()
         if due > loop.time():
-            timer.set(due)
+            timer.set(due)  # noqa: F821
         else:
             limit.reschedule(due)
 
@@ -183,6 +183,8 @@ async def growing_timeout(seconds: Callable[[], float]) -> AsyncIterator[None]:
             yield
         finally:
             timer.cancel()
+            # The timer and `check` form a cycle, which would keep all that `seconds` uses until a garbage collection.
+            del timer
 
 
 async def wait_event(event: asyncio.Event, timeout: float | None) -> None:

@@ -1,8 +1,10 @@
 """What `Node.get` returns."""
 
 import asyncio
+import gc
 import shutil
 import time
+import weakref
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -12,6 +14,7 @@ import pytest
 
 from covey.errors import IncompleteResult, ResourceError
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
+from covey.mesh.topics.subscribing.snapshot import Collection
 
 pytestmark = pytest.mark.integration
 
@@ -73,3 +76,27 @@ async def test_a_keeper_that_cannot_read_its_file_says_so(
         monkeypatch.setattr(MessageStore, "history", fail)
         with pytest.raises(IncompleteResult, match="a keeper could not read all"):
             await reader.get("t/", since=1, timeout=None)
+
+
+@pytest.mark.parametrize("read", ["get", "current"])
+async def test_a_read_frees_its_messages_without_a_garbage_collection(
+    enter: Factory, monkeypatch: pytest.MonkeyPatch, read: str
+) -> None:
+    writer = await enter("writer")
+    reader = await enter("reader")
+    await writer.publish("t", 1, keep=True)
+    await reader.wait_for_peers(1, timeout=60)
+    collections: list[weakref.ref[Collection]] = []
+    close = Collection.aclose
+
+    async def note_and_close(collection: Collection) -> None:
+        collections.append(weakref.ref(collection))
+        await close(collection)
+
+    monkeypatch.setattr(Collection, "aclose", note_and_close)
+    gc.disable()
+    try:
+        assert await getattr(reader, read)("t", timeout=60)
+        assert [collection() for collection in collections] == [None]
+    finally:
+        gc.enable()
