@@ -273,7 +273,10 @@ class Invariants:
         restarted = [
             run for run in self._scenario.runs.values() if run.is_keeper and run is not run.member.runs[0]
         ]
-        is_missed = any(run.is_alive and publisher.name not in run.present for run in restarted)
+        # The keeper may have left between the delivery and this check.
+        is_missed = any(
+            (run.is_alive or run is stream.run) and publisher.name not in run.present for run in restarted
+        )
         if not (publisher.has_last_words or was_lost or is_missed):
             self._fail("last words", f"{stream} has stored last words of {publisher.name}")
 

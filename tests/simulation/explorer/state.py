@@ -511,6 +511,8 @@ class StateScenario:
                 is_deleted = role.kind == "broker" and held.get(topic) == b""
                 # Holders with wrong clocks may have seen two values in opposite orders, and neither may revise that.
                 is_final = is_deleted or role.history.has_seen_replaced(topic, value)
+                if must_hold and is_deleted and self._may_be_misdated(topic, value):
+                    self._disputes[topic] = "wrong clock"
                 if must_hold and not is_final and held.get(topic) != value:
                     detail = f"{role.host.name} holds {held.get(topic)} on {topic}, but {value} is current"
                     kind = self._accepted_kind(topic, held.get(topic, b""), value)

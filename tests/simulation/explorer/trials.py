@@ -104,6 +104,9 @@ class Trial:
     async def _replay(self):
         """Publish less during an outage than the publisher's history holds."""
         await self._join()
+        await asyncio.sleep(
+            self._scenario.invariants.meeting_time
+        )  # On a slow path, `_join` does not wait that long.
         self._subscribe()
         await asyncio.sleep(self._random.choice((0.5, 3)))
         self._publisher.run.add(programs.trickle)
