@@ -8,6 +8,7 @@ import time
 import covey
 
 SERVICES = ("waits", "blocks")
+ROUND = 30
 
 
 def report(**fields):
@@ -32,18 +33,27 @@ async def work(node):
     report(done=True)
 
 
+async def play_round(node, service, first):
+    """Return the answers to `ROUND` calls, jobs and streams, whose numbers begin with `first`."""
+    numbers = range(first, first + ROUND)
+    requests = [[f"{node.name} {number}", bytes(100_000 * (number % 5 == 0))] for number in numbers]
+    answers = await asyncio.gather(*[node.call(service, request, timeout=60) for request in requests[:15]])
+    answers += [result.value async for result in node.map(service, requests[15:27], timeout=60)]
+    answers += [await anext(node.stream(service, request, timeout=60)) for request in requests[27:]]
+    assert sorted(label for label, _, _ in answers) == sorted(label for label, _ in requests)
+    return answers
+
+
 async def call(node):
     answers = []
     for service in SERVICES:
         await node.wait_for_service(service, 2, timeout=60)
-        requests = [
-            [f"{node.name} {service} {number}", bytes(100_000 * (number % 5 == 0))] for number in range(30)
-        ]
-        answers += await asyncio.gather(
-            *[node.call(service, request, timeout=60) for request in requests[:15]]
-        )
-        answers += [result.value async for result in node.map(service, requests[15:27], timeout=60)]
-        answers += [await anext(node.stream(service, request, timeout=60)) for request in requests[27:]]
+        # A worker that is stalled, as while it imports its modules on a busy machine, rightly misses a whole round.
+        workers = set()
+        while len(workers) < 2:
+            new = await play_round(node, service, first=len(answers))
+            workers.update(worker for _, worker, _ in new)
+            answers += new
     report(done=True, answers=[answer[:2] for answer in answers])
 
 
