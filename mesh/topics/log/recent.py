@@ -46,7 +46,8 @@ class Recent:
         for part in parts:
             self.size += part.size
             self.added_bytes += part.size
-        # The newest flush stays however large it is, because a request for it may be on its way.
+        # The batches that were just added stay even if they exceed the limit. A subscription that needs them may be on
+        # its way to this publisher.
         while self.size > self.max_size and len(self._flushes) > 1:
             self._release_oldest()
 
