@@ -7,10 +7,10 @@ deadlines to the provider's clock.
 
 `scheduler.py` chooses the provider of every call, stream and job; its docstring lists the rules, and `open_call.py` has
 its records. A call goes at once to a provider, and is recalled if another provider reports a free slot first. The
-scheduler takes calls from a backlog: `call_queue.py` for calls and streams, and `worker_pool.py` for `map`. `roster.py`
-keeps the providers in order, and `failure_guard.py` finds those that fail. `admission.py` is the scheduler's
-counterpart at the provider, and reports free slots. `jobs.py` turns the attempts of `map` into results, with
-`job_source.py` and `job_queue.py`; `job_state.py` has their records.
+scheduler takes calls from a backlog: `call_queue.py` for calls and streams, and `worker_pool.py` for `map`.
+`ranked_providers.py` keeps the providers in order, and `failure_guard.py` finds those that fail. `admission.py` is the
+scheduler's counterpart at the provider, and reports free slots. `jobs.py` turns the attempts of `map` into results,
+with `job_source.py` and `job_queue.py`; `job_state.py` has their records.
 
 ::
 

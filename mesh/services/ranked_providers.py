@@ -26,7 +26,7 @@ MAX_OVERFILL: Final = 2
 the provider busy. Further calls would only fail if the provider dies, and their answers could pile up in its memory."""
 
 
-class Roster[C: Candidate]:
+class RankedProviders[C: Candidate]:
     """Ranks the candidates. `place` must be called after each change to one.
 
     Args:
