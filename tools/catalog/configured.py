@@ -19,6 +19,7 @@ from covey.mesh.services.server import Call, Serving
 from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
 from covey.system.file_watch import FileWatch
 from covey.system.threads import to_thread
+from covey.tools.nodes import inspector_of
 from covey.util.logs import get_logger
 from covey.util.unexpected import keep_running, stop_task
 
@@ -206,7 +207,7 @@ class Configured:
         self._set_maintenance(config.maintenance)
 
     def _set_maintenance(self, reason: str) -> None:
-        machine = self._node._running.start_machine()
+        machine = inspector_of(self._node).own_machine()
         if reason != machine.maintenance:
             machine.set_maintenance(reason)
             _log.warning("this agent is %s", maintenance_text(reason) or "back from maintenance")

@@ -10,6 +10,7 @@ from covey.mesh.roster.host import short
 from covey.security.roster.core import Entry
 from covey.system.terminal import restored_terminal
 from covey.system.threads import in_thread
+from covey.tools.nodes import inspector_of
 from covey.tools.options import (
     MeshCommand,
     MeshOptions,
@@ -88,7 +89,7 @@ def command(
                     f"not running, and so not asked whether it was paired again since: {plan.names(unasked)}; "
                     "if it was, it is still a member, so repeat this command while they run"
                 )
-            busy = [member.name for member in node._running.discovery.absent.busy(lambda _member: True)]
+            busy = [member.name for member in inspector_of(node).absent.busy(lambda _member: True)]
             write_progress("telling the members")
             if plan.removed:
                 spread = await removal.remove(survey, plan.removed)

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from covey.endpoint import parse_tcp
 from covey.mesh.node import Node
-from covey.tools.nodes import open_node
+from covey.tools.nodes import inspector_of, open_node
 from covey.tools.options import MeshOptions
 from covey.util import timers
 
@@ -36,7 +36,7 @@ async def check_meeting(
             async with timers.timeout(_TIMEOUT):
                 await _wait_for_other_host(node, own)
                 return []
-        if node._running.discovery.absent.busy(lambda _member: True):
+        if inspector_of(node).absent.busy(lambda _member: True):
             return []  # A program that computes has answered the roll call, so the hosts reach each other.
     # Those members may have been short programs that have ended.
     async with BeaconListener(host.used, ours.codec, ours.sealing) as listener:

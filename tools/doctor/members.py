@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from covey.errors import CoveyError
 from covey.mesh.names import dns_label
-from covey.tools.nodes import address_of, open_node, stated_machine, wait_until_found
+from covey.tools.nodes import address_of, inspector_of, open_node, stated_machine
 from covey.tools.options import MeshOptions
 from covey.util import timeouts
 from covey.util.values import Value
@@ -35,9 +35,10 @@ async def list_members(options: MeshOptions) -> list[Member]:
     """Join the mesh for a moment, and return the nodes that have an IP address."""
     try:
         async with open_node(options, explains_itself=True) as node:
-            node._running.connections.membership.programs.start_asking()
-            await wait_until_found(node, timeouts.Default(_WAIT))
-            await asyncio.sleep(_ANSWER_TIME + node._running.members.longest_round_trip())
+            inspector = inspector_of(node)
+            inspector.ask_for_programs()
+            await inspector.wait_until_found(timeouts.Default(_WAIT))
+            await asyncio.sleep(_ANSWER_TIME + inspector.longest_round_trip())
             members = []
             for peer in node.peers():
                 certificate = node.certificate_of(peer)

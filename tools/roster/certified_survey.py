@@ -54,23 +54,16 @@ def survey(options: MeshOptions, wait: float, *, stay: float = 0.0) -> Survey:
     async def look() -> int:
         async with node:
             chosen_wait = 0.0 if isinstance(wait, timeouts.Default) else wait
-            await asyncio.gather(
-                asyncio.sleep(chosen_wait), nodes.wait_until_complete(node, wait), nodes.look_for_busy(node)
-            )
-            await nodes.wait_for_slow_link(node)
-            await nodes.wait_for_announced(node)
+            inspector = nodes.inspector_of(node)
+            attendance = await inspector.find_members(wait, at_least=chosen_wait)
             peers = defaultdict(list)
-            for peer in node.peers():
+            for peer in attendance.peers:
                 peers[peer.public_key or b""].append(peer)
             await asyncio.sleep(stay)
             trust = node._config.trust
             assert trust is not None
             assert node.public_key is not None
-            missing = (
-                nodes.incomplete_text(node)
-                if node._running.discovery.absent.busy(lambda _member: True)
-                else ""
-            )
+            missing = nodes.incomplete_text(node) if inspector.absent.busy(lambda _member: True) else ""
             revocations = RevocationList.decode(trust.list_data)
             found.append(Survey(node.public_key, dict(peers), revocations, missing, Seeds.of(node)))
         return 0

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from covey.endpoint import parse_tcp
+from covey.tools.nodes import inspector_of
 from covey.util.values import Value
 
 if TYPE_CHECKING:
@@ -33,14 +34,11 @@ class Seeds(Value):
     @classmethod
     def of(cls, node: Node) -> Seeds:
         """Return the seeds of a running node."""
-        connections = node._running.connections
-        discover = connections.config.discover
+        discover = node._config.discover
         seeds = (*discover.seeds, *discover.gossip_connect)
-        hubs = connections.relays.hubs if connections.relays else ()
         return cls(
             names=frozenset(_without_domain(parse_tcp(seed, for_bind=False).host) for seed in seeds),
-            # Every node with seeds is a hub too, but nobody has this one as a seed.
-            hubs=frozenset(hub.uuid for hub in hubs if hub.uuid is not None and hub.uuid != node.uuid),
+            hubs=inspector_of(node).other_hubs(),
             is_own_hub=bool(discover.gossip_bind),
         )
 

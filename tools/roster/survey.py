@@ -20,14 +20,7 @@ from covey.security.roster.core import Entry, Listing
 from covey.system.interface_lookup import is_local_address
 from covey.system.shell import shell_command
 from covey.tools.advice import printable
-from covey.tools.nodes import (
-    look_for_busy,
-    open_node,
-    secret_of,
-    wait_for_announced,
-    wait_for_slow_link,
-    wait_until_complete,
-)
+from covey.tools.nodes import inspector_of, open_node, secret_of
 from covey.tools.options import MeshOptions, mesh_argument
 from covey.tools.pairing.listing import refuse_if_removed
 
@@ -35,8 +28,6 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
 
-_SILENCE_TIME = 5.0
-"""Seconds within which a member that has just been cut off counts as lost. Until then, it seems to be busy."""
 _LISTENING_TIME = 1.0
 """Seconds in which members with a newer secret answer. They are no peers, so discovery does not wait for them."""
 _COMPARISON_TIME = 3.0
@@ -127,7 +118,7 @@ def replacement_steps(options: MeshOptions) -> str:
 
 def keeper_of(node: Node) -> RosterKeeper:
     """Return what follows the list of a running node from `listed_node`."""
-    keeper = node._running.enforcer.roster
+    keeper = inspector_of(node).roster
     assert keeper is not None
     return keeper
 
@@ -141,14 +132,7 @@ async def take_survey(node: Node, wait: float, *, awaits_silent: bool = False) -
     keeper = keeper_of(node)
     while True:
         before = await current_listing(keeper)
-        await asyncio.gather(
-            wait_until_complete(node, wait), look_for_busy(node), asyncio.sleep(_LISTENING_TIME)
-        )
-        if awaits_silent:
-            until = asyncio.get_running_loop().time() + _SILENCE_TIME
-            await node._running.discovery.absent.wait(lambda member: member.is_busy, until=until)
-        await wait_for_slow_link(node)
-        await wait_for_announced(node)
+        await inspector_of(node).find_members(wait, at_least=_LISTENING_TIME, awaits_silent=awaits_silent)
         roster = (await current_listing(keeper)).roster
         # Confirmations are not part of the digest, so only a comparison shows whether a missing one has been given.
         lacks_confirmation = not all(map(roster.has_stored, roster.members.values()))

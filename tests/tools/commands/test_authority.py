@@ -223,7 +223,7 @@ def test_a_list_that_reaches_nobody_is_reported(covey: Covey, lab: Path, loopbac
 def test_publishing_looks_for_members_before_its_wait_begins(covey, lab, loopback, monkeypatch) -> None:
     join(covey, "m")
     covey("authority", "confirm")
-    monkeypatch.setattr("covey.tools.nodes.wait_until_complete", search := AsyncMock())
+    monkeypatch.setattr("covey.mesh.inspector.Inspector.find_members", search := AsyncMock())
     options = ["--authority", "m", "--mesh", "lab", "--interface", loopback]
     covey("authority", "publish", str(lab / "revocations"), *options, status=1)
     search.assert_awaited_once()
