@@ -11,6 +11,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from covey.util.internals import socket_pair, uses_select
@@ -26,6 +27,12 @@ OUT_OF_RESOURCES: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, 
 """Errors of accept() that leave the listening socket readable."""
 ACCEPT_PAUSE: Final = 0.5
 """Seconds to stop accepting after such an error, because the event loop would otherwise spin."""
+
+socket_class: Final[ContextVar[type[socket.socket] | None]] = ContextVar("socket_class", default=None)
+"""The class of new sockets for a node in a test network (`transports/cuts`); None elsewhere.
+
+A task that opens sockets for a node must set this first. The task may have inherited the context of the program or of
+another node, and its connections would then pass through a cut."""
 
 _FD_SETSIZE: Final = 1024
 _HIGH_WATER: Final = 0.75
@@ -52,7 +59,7 @@ def closing_on_error(resource: _Closable) -> Iterator[None]:
 
 def create_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
     """Return a new socket, raising the open-file limit if necessary."""
-    return _make_room(_allocate(lambda: socket.socket(family, kind, protocol)))
+    return _make_room(_allocate(lambda: (socket_class.get() or socket.socket)(family, kind, protocol)))
 
 
 def create_socket_pair() -> tuple[socket.socket, socket.socket]:

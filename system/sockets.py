@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import socket
@@ -39,7 +40,7 @@ _NO_LINGER: Final = struct.pack("@ii", 1, 0)
 """The value of SO_LINGER that turns it on with a time of zero."""
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
 _PROTOCOLS: Final = "/proc/net/protocols"
-_ACK_TIMEOUT: Final = 1.0
+ACK_TIMEOUT: Final = 1.0
 """Seconds without an acknowledgement after which data counts as unanswered. TCP may delay one by up to half a second
 (RFC 1122, section 4.2.3.2)."""
 _SECOND_PROBE_WITHIN: Final = 2.0
@@ -100,6 +101,14 @@ def open_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
     sock = create_socket(family, kind, protocol)
     sock.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK.
     return sock
+
+
+async def connect_socket(sock: socket.socket, address: tuple[Any, ...]) -> None:
+    """Connect a non-blocking TCP socket. Raises OSError if that fails."""
+    # A socket of a test network must see the address, but asyncio's default loop on Windows does not call `connect`.
+    if hasattr(sock, "prepare_connect"):
+        sock.prepare_connect(address)
+    await asyncio.get_running_loop().sock_connect(sock, address)
 
 
 def connect_unnoticed(sock: socket.socket) -> None:
@@ -352,7 +361,7 @@ def kernel_round_trip(sock: socket.socket) -> float:
 def is_unacknowledged(sock: socket.socket) -> bool:
     """Return whether sent data has been unacknowledged for a second without any answer; True if unknown."""
     silence = unanswered_for(sock)
-    return silence is None or silence >= _ACK_TIMEOUT
+    return silence is None or silence >= ACK_TIMEOUT
 
 
 def is_retransmitting(sock: socket.socket) -> bool:

@@ -61,7 +61,7 @@ def three_ports(monkeypatch):
 def test_a_network_without_nodes_keeps_its_port_until_it_ends(three_ports):
     for _ in range(2):
         with ExitStack() as stack:
-            ports = [stack.enter_context(network()) or isolation_port() for _ in three_ports]
+            ports = [stack.enter_context(network()) and isolation_port() for _ in three_ports]
             assert sorted(ports) == three_ports
             with pytest.raises(OSError, match="two free UDP ports from 19990 to 19995"):
                 stack.enter_context(network())

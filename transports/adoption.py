@@ -4,6 +4,7 @@ import socket
 from collections.abc import Container
 
 from covey.errors import ResourceError
+from covey.system.descriptors import socket_class
 
 from .transport import StreamOptions
 
@@ -22,7 +23,7 @@ def adopt(endpoint: str, options: StreamOptions, families: Container[int], kind:
     """
     sock = None
     try:
-        sock = socket.socket(fileno=options.use_fd)
+        sock = (socket_class.get() or socket.socket)(fileno=options.use_fd)
         if sock.family not in families:
             raise ValueError("it has another address family")
         sock.listen(options.backlog)  # It may be listening already, but macOS does not reveal that.

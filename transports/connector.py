@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import Callable
 
+from covey.system.descriptors import socket_class
 from covey.util.unexpected import note
 
 from .stream import Spawner
@@ -78,6 +79,7 @@ class Connector:
         self._connected = connected
         self._retrying = retrying
         self._spawn = spawn
+        self._socket_class = socket_class.get()
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
 
@@ -97,6 +99,7 @@ class Connector:
             self.lost(error)
 
     async def _dial(self) -> None:
+        socket_class.set(self._socket_class)  # A retry has the context of whoever noticed the loss.
         sock: socket.socket | None = None
         try:
             sock = await self._transport.dial(self.endpoint, self._options)

@@ -1,6 +1,7 @@
 """Named endpoints such as `mesh://prices`. Sockets bound to a name are discovered and then reached over TCP."""
 
 import enum
+import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Final, Protocol
 
@@ -27,6 +28,8 @@ class MeshView(Protocol):
 
     own: bytes
     """The id of the socket's own node."""
+    socket_class: type[socket.socket] | None
+    """Its `NodeConfig.socket_class`."""
 
     def expects_returns(self) -> bool:
         """Return whether nodes that have lost their permission may regain it within moments, as after a removal."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from covey.errors import CoveyError
 from covey.system.descriptors import closing_on_error
-from covey.system.sockets import open_socket, use_interface
+from covey.system.sockets import connect_socket, open_socket, use_interface
 from covey.transports.lookup import SocketAddress
 from covey.util import timers
 from covey.util.logs import get_logger
@@ -87,7 +87,7 @@ async def connect(place: SocketAddress, first: bytes = b"", interface: str = "")
         if interface:
             with suppress(OSError):  # Windows, BSD and Linux before 5.7 may refuse, and the routes may do.
                 use_interface(sock, interface)
-        await asyncio.get_running_loop().sock_connect(sock, address)
+        await connect_socket(sock, address)
         if first:
             await asyncio.get_running_loop().sock_sendall(sock, first)
     return sock

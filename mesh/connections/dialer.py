@@ -25,7 +25,7 @@ from covey.discovery.relay.port_owner import has_other_owner
 from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.endpoint import parse_tcp
 from covey.system.acceptor import Acceptor
-from covey.system.descriptors import closing_on_error
+from covey.system.descriptors import closing_on_error, socket_class
 from covey.system.sockets import kernel_round_trip
 from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport, with_slack
@@ -326,6 +326,7 @@ class _PeerTransport(TcpTransport):
         return self._direct.peer_address(sock)
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
+        socket_class.set(self._driver.config.socket_class)
         uuid = self._uuid
         direct_failed = asyncio.Event()
         delay, head_start = self._dialing.delays(uuid, self._direct_at)

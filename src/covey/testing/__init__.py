@@ -2,8 +2,10 @@
 
 ::
 
-    with covey.testing.network():
+    with covey.testing.network() as network:
         ...  # nodes of this process and its children discover only each other
+        with network.cut("sensor"):
+            ...  # the cable of the node "sensor" is pulled
 
 For pytest, the fixture `covey_network` does the same for one test. It is available wherever covey is installed.
 """
@@ -11,21 +13,70 @@ For pytest, the fixture `covey_network` does the same for one test. It is availa
 import os
 import random
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from itertools import chain
 
 from covey.mesh.config import TEST_PORT
 from covey.mesh.environment import active_test_networks
+from covey.transports.cuts.switch import Switch, label_of
 
-__all__ = ["network"]
+__all__ = ["Network", "network"]
 _PORTS = range(20_000, 32_000, 2)
 """Below the range of ephemeral ports."""
 _KEY_SIZE = 16
 
 
+class Network:
+    """The network of one test. `network` yields it, and the fixture `covey_network` is one."""
+
+    def __init__(self, port: int, switch: Switch | OSError) -> None:
+        self._port = port
+        self._switch = switch
+
+    def __repr__(self) -> str:
+        return f"<covey.testing.Network on port {self._port}>"
+
+    @contextmanager
+    def cut(self, name: str, /, *others: str) -> Iterator[None]:
+        """Pull the cable of the nodes with these names, in all processes of the test, until the context ends.
+
+        Nothing passes between these nodes and the others, and no connection is closed. They still reach each other,
+        like the programs of one machine. A node that starts during its cut is cut off too. Cuts may be nested.
+
+        Raises:
+            LookupError: when the context ends, if no node of this network has had one of the names.
+            OSError: the system provides no shared memory.
+            TypeError: a name is not a string.
+        """
+        names = name, *others
+        for each in names:
+            if not isinstance(each, str):
+                raise TypeError(f'cut takes the names of nodes, as in cut("arm", "camera"), not {each!r}')
+        if isinstance(self._switch, OSError):
+            raise OSError(f"cut needs shared memory, which is not available: {self._switch}")
+        with self._switch.cut(names):
+            try:
+                yield
+            except Exception:
+                # A misspelt name is the likely reason why the test has failed.
+                _check_names(self._switch, names)
+                raise
+            _check_names(self._switch, names)
+
+
+def _check_names(switch: Switch, names: Iterable[str]) -> None:
+    known = switch.names()
+    for name in names:
+        if label_of(name) not in known:
+            listed = ", ".join(sorted(map(repr, known.values()))) or "none"
+            raise LookupError(
+                f"cannot cut {name!r}: no node has had that name. This network's nodes: {listed}"
+            )
+
+
 @contextmanager
-def network() -> Iterator[None]:
+def network() -> Iterator[Network]:
     """Give nodes a network of their own, on this machine's loopback interface.
 
     This applies to all nodes that are created or entered in the context, also in child processes. They find each other
@@ -39,13 +90,27 @@ def network() -> Iterator[None]:
         os.environ[TEST_PORT] = value
         active_test_networks.append(value)
         try:
-            yield
+            with _new_switch(value) as switch:
+                yield Network(port, switch)
         finally:
             active_test_networks.remove(value)
             if previous is None:
                 os.environ.pop(TEST_PORT, None)
             else:
                 os.environ[TEST_PORT] = previous
+
+
+@contextmanager
+def _new_switch(network: str) -> Iterator[Switch | OSError]:
+    """Yield a network's switch, or the reason why it has none. A sandbox without shared memory only rules out cuts."""
+    with ExitStack() as stack:
+        switch: Switch | OSError
+        try:
+            switch = Switch(network, create=True)
+            stack.callback(switch.remove)
+        except OSError as error:
+            switch = error
+        yield switch
 
 
 @contextmanager
