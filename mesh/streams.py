@@ -4,7 +4,7 @@ import asyncio
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Self
 
 from covey.errors import StateError
@@ -254,9 +254,11 @@ class EventBus:
         loop: the node's event loop, once it has been entered.
         awaited: strong references to the streams being awaited, which keep the waiting tasks from being
             garbage collected.
+        looking_for_members: encloses each wait for a member, so that discovery tries harder.
     """
 
     def __init__(self) -> None:
+        self.looking_for_members: Callable[[], AbstractContextManager[None]] = nullcontext
         self.missed = 0
         self.loop: asyncio.AbstractEventLoop | None = None
         self.ended = False
@@ -326,11 +328,12 @@ class EventBus:
     async def wait_until(
         self, condition: Callable[[], bool], timeout: float | None, describe_timeout: Callable[[], str]
     ) -> None:
-        """Wait until a condition is true. Raises TimeoutError, or StateError if the node stops."""
+        """Wait for a condition on the members. Raises TimeoutError, or StateError if the node stops."""
         try:
             async with timers.timeout(timeout):
-                while not condition():
-                    await self.wait_change()
+                with self.looking_for_members():
+                    while not condition():
+                        await self.wait_change()
         except TimeoutError:
             raise TimeoutError(describe_timeout()) from None
 
