@@ -28,7 +28,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     Attributes:
         action: `file`, `folder` and `link` move such an entry from the staged tree.
-        signature: what may be replaced or deleted; None for a new name.
+        signature: what may be replaced, deleted or given the mode; None for a new name.
     """
 
     action: _Action
@@ -62,7 +62,7 @@ def plan(state: State, old: Tree, changes: Changes, tick: Tick) -> Journal:
 
     # A folder denies access before it gets new files, and grants more only after it has lost its old ones.
     steps = [
-        Step("mode", path, mode=mode & (old[path].mode | stat.S_IRWXU))
+        Step("mode", path, old[path].signature, mode & (old[path].mode | stat.S_IRWXU))
         for path, mode in changes.modes.items()
     ]
     for entry in moves:
@@ -76,7 +76,7 @@ def plan(state: State, old: Tree, changes: Changes, tick: Tick) -> Journal:
         steps.append(Step(_MOVES[entry.kind], entry.path, found.signature if found else None))
     cleared = {path for paths in obstacles.values() for path in paths}
     steps += _deletions([path for path in deleted if path not in cleared], old)
-    steps += [Step("mode", path, mode=mode) for path, mode in changes.modes.items()]
+    steps += [Step("mode", path, old[path].signature, mode) for path, mode in changes.modes.items()]
     return Journal(2, steps)
 
 

@@ -11,8 +11,9 @@ from covey.errors import OptionError, TransferError
 
 from .exclusions import exclusion_of
 from .manifest import ROOT, Kind, Manifest, below, parent_of
+from .overlap import Overlap
 from .state import STATE_FOLDER, State
-from .trees import Found, Tree, walk
+from .trees import Found, Tree, subtrees, walk
 from .wire import Offer
 from .worker import Tick
 
@@ -27,17 +28,24 @@ class Listing(msgspec.Struct):
         tree: what was found. The files that the manifest has too are hashed.
         hidden: the folders with contents that are excluded or cannot be listed.
         read_only: the folders to which the receiver may not write.
-        account: the owner of what the receiver creates; None if it may set the mode of any folder.
+        account: the owner of what the receiver creates; None if it may set the mode of any file or folder.
+        origins: what the sender on this machine reads from, with all that is below it.
+        is_source: whether the name is the source itself, which is then not listed.
     """
 
     tree: Tree = {}
     hidden: set[bytes] = set()
     read_only: set[bytes] = set()
     account: int | None = None
+    origins: set[bytes] = set()
+    is_source: bool = False
 
 
 def list_target(state: State, offer: Offer, manifest: Manifest, tick: Tick) -> Listing:
     """Return the listing, without hashes. Raises TransferError if a pattern of the offer is invalid."""
+    overlap = Overlap(offer.origins)
+    if overlap.is_source(state.target):
+        return Listing(hidden={ROOT}, is_source=True)
     listing = Listing()
     entries = manifest.entries
     try:
@@ -67,6 +75,7 @@ def list_target(state: State, offer: Offer, manifest: Manifest, tick: Tick) -> L
         if listing.tree[path].kind != Kind.FOLDER:
             del listing.tree[path]
             listing.hidden.add(parent_of(path))
+    listing.origins = subtrees(listing.tree, overlap.is_origin)
     own = os.lstat(below(state.inbox, STATE_FOLDER))
     root = listing.tree.get(ROOT)
     if root is not None and root.kind == Kind.FOLDER and root.device != own.st_dev:

@@ -12,6 +12,8 @@ import msgspec
 from covey.errors import TransferError
 from covey.util.escaping import printable
 
+from .advice import exclude_option
+
 BLOCK_SIZE: Final = 1 << 20
 HASH_SIZE: Final = 32
 MAX_ENTRIES: Final = 1_000_000
@@ -104,7 +106,8 @@ class Manifest:
         if entry.kind == Kind.LINK and not _stays_inside(path, entry.content):
             raise TransferError(
                 f"the link {shown(path)} points to {shown(entry.content[:_MAX_PATH])}, which is absolute or may leave"
-                " the folder; --follow-links sends what it points to"
+                f" the folder; {exclude_option([path[:_MAX_PATH]])} leaves it out, or --follow-links sends what it"
+                " points to"
             )
 
     def set_hashes(self, hashes: Mapping[bytes, bytes]) -> None:

@@ -23,7 +23,7 @@ from covey.util.marks import asynchronous
 
 from . import wire
 from .bandwidth import Bandwidth, checked_limit
-from .exclusions import encoded_patterns
+from .exclusions import Exclusions
 from .finder import Finder
 from .follow_ups import FollowUps
 from .manifest import check_name
@@ -78,7 +78,8 @@ async def send_files(
             and read all files again.
         dry_run: change nothing, and list in each result what would change.
         follow_links: send what symbolic links point to, instead of the links.
-        exclude: patterns of `.gitignore` for paths that are not read, sent, deleted or in conflict.
+        exclude: patterns of `.gitignore` for paths that are not read, sent, deleted or in conflict. They are relative
+            to `path`: for `site/uploads` in the source `site`, write `/uploads`.
         keep: never return, but serve each machine that appears later too. The results are logged.
         bwlimit: the most that this node sends each second, in bytes, or as text such as `"50MB"` or `"400Mbit"`.
 
@@ -145,8 +146,9 @@ class Sending:
         self._names = {to} if isinstance(to, str) else set(to)
         self._keeps = keep
         self._bandwidth = Bandwidth(checked_limit(bwlimit))
-        patterns = encoded_patterns(exclude)
-        self._offer = Offer("", b"", 0, delete, force, dry_run, patterns, self._bandwidth.part_size)
+        self._exclusions = Exclusions(exclude, delete=delete)
+        patterns = self._exclusions.patterns
+        self._offer = Offer("", b"", 0, delete, force, dry_run, part_size=self._bandwidth.part_size)
         self._new_source = partial(Source, path, follow_links=follow_links, exclude=patterns, reads_all=force)
         # A sender that stays may well start before its first machine.
         self._roster = Roster(self._names, 0 if keep and count == 1 else count, wait)
@@ -156,8 +158,9 @@ class Sending:
         """Send, pass each result on as it comes, and return them all."""
         check_may_call(self._node, self._finder.service)
         name = await in_thread(self._stored_name)
-        self._offer = replace(self._offer, name=name)
         check_name(name)
+        exclude = await in_thread(partial(self._exclusions.for_receivers, self._path, os.fsdecode(name)))
+        self._offer = replace(self._offer, name=name, exclude=exclude)
         await self._send(on_result)
         for result in self._roster.absent():
             on_result(result)

@@ -7,10 +7,24 @@ from collections.abc import Sequence
 from covey.errors import ResourceError, TransferError
 from covey.system.own_folders import state_path
 
+from .advice import exclude_option
 from .exclusions import exclusion_of
 from .known_hashes import KnownHashes, remove_expired
-from .manifest import BLOCK_SIZE, HASH_SIZE, MAX_ENTRIES, Entry, Kind, Manifest, below, block_count, shown
+from .manifest import (
+    BLOCK_SIZE,
+    HASH_SIZE,
+    MAX_ENTRIES,
+    ROOT,
+    Entry,
+    Kind,
+    Manifest,
+    below,
+    block_count,
+    shown,
+)
+from .overlap import origins_of
 from .trees import Found, IsExcluded, Tree, hash_file, look_at, walk
+from .wire import Origin
 from .worker import Tick
 
 
@@ -27,6 +41,7 @@ class Source:
     """
 
     manifest: Manifest
+    origins: tuple[Origin, ...]
     _known: KnownHashes
 
     def __init__(
@@ -45,7 +60,7 @@ class Source:
         self._reads_all = reads_all
 
     def scan(self, tick: Tick) -> None:
-        """List everything, hash what is not known, and set `manifest`.
+        """List everything, hash what is not known, and set `manifest` and `origins`.
 
         Raises:
             TransferError: something cannot be sent, or has changed meanwhile.
@@ -69,6 +84,8 @@ class Source:
             raise ResourceError.of(os.fsdecode(error.filename or self._root), error) from error
         manifest.set_hashes({path: tree[path].content for path in unknown})
         self.manifest = manifest
+        links = [path for path in tree if self._follow_links and os.path.islink(below(self._root, path))]
+        self.origins = origins_of({path: tree[path] for path in (ROOT, *links)})
 
     def read(self, numbers: Sequence[int]) -> bytes:
         """Return the data of a batch. The receivers notice if it has changed."""
@@ -98,7 +115,7 @@ class Source:
             if found.kind == Kind.SPECIAL:
                 raise TransferError(
                     f"{shown(below(self._root, path))} is not a file, a folder or a symbolic link;"
-                    " --exclude leaves it out"
+                    f" {exclude_option([path]) or '--exclude'} leaves it out"
                 )
             tree[path] = found
             if len(tree) > MAX_ENTRIES:

@@ -139,7 +139,9 @@ class Transfer:
             self._node, self._channels.wave, self._scheduler, self._read_for_wave, may_multicast=may_multicast
         )
         self._encoded_manifest = await self._worker.run(self._source.manifest.encode)
-        self._offer = replace(self._offer, manifest_size=len(self._encoded_manifest))
+        self._offer = replace(
+            self._offer, manifest_size=len(self._encoded_manifest), origins=self._source.origins
+        )
         await run_until_one_ends(self._wave.run(), self._plan(), self._supervise())
 
     def _scan(self) -> None:

@@ -171,6 +171,16 @@ def _is_own_ancestor(path: bytes, folder: Found, folders: Tree) -> bool:
     return False
 
 
+def subtrees(tree: Tree, is_top: Callable[[Found], bool]) -> set[bytes]:
+    """Return the paths of some entries of a tree, and of everything below them."""
+    paths = {path for path, found in tree.items() if is_top(found)}
+    if paths:
+        for path in tree:
+            if parent_of(path) in paths:
+                paths.add(path)
+    return paths
+
+
 def hash_file(path: bytes, size: int, tick: Tick, *, follow_links: bool = False) -> bytes:
     """Return the hashes of a file's blocks. Several threads share a large file."""
     count = block_count(size)

@@ -139,7 +139,7 @@ class _Steps:
         place = below(self._state.target, step.path)
         try:
             if step.action == "mode":
-                if self._is_intact(step.path):
+                if self._is_listed_file(place, step) or self._is_intact(step.path):
                     set_mode(place, step.mode)
             elif step.action == "delete":
                 if self._is_reachable(step.path):
@@ -151,6 +151,13 @@ class _Steps:
         except OSError as error:
             self.errors.append(OSError(error.errno, error.strerror, place))
             self._lacks_files |= step.action in ("file", "folder") and error.errno != errno.ENOENT
+
+    def _is_listed_file(self, place: bytes, step: Step) -> bool:
+        """Whether a file is still the one for which a step was planned, and has got no second name since."""
+        found = look_at(place) if self._is_reachable(step.path) else None
+        if found is None or step.signature is None:
+            return False
+        return found.kind == Kind.FILE and found.inode == step.signature[0] and found.link_count == 1
 
     def _is_reachable(self, path: bytes) -> bool:
         return path == ROOT or self._is_intact(parent_of(path))

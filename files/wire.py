@@ -25,6 +25,7 @@ PING_INTERVAL: Final = 1.0
 MAX_JOB_BATCHES: Final = 16
 MAX_PATTERNS: Final = 1000
 MAX_PATTERN_SIZE: Final = 1024
+MAX_ORIGINS: Final = 1000
 KNOWS_EXCLUDE: Final = b"exclude"
 """The request for a manifest from a receiver that obeys `Offer.exclude`. Earlier receivers send an empty one."""
 
@@ -72,6 +73,15 @@ class Channels(Value):
         return cls(wave, f"{wave}/manifest", f"{wave}/orders", f"{wave}/fetch")
 
 
+class Origin(Value, array_like=True):
+    """Where the entry `path` of a manifest is on the sender's machine, which `system` identifies."""
+
+    system: bytes
+    device: int
+    inode: int
+    path: bytes
+
+
 class Offer(Value):
     """A sender's request to store something."""
 
@@ -84,6 +94,8 @@ class Offer(Value):
     exclude: _Patterns = ()
     part_size: _Count = 0
     """Unless this is 0, the sender has a low limit, and would like to answer a `Fetch` in parts of this size."""
+    origins: Annotated[tuple[Origin, ...], msgspec.Meta(max_length=MAX_ORIGINS)] = ()
+    """The source and the targets of the links that it follows, which no receiver may change."""
 
 
 class Fetch(Value):

@@ -7,7 +7,9 @@ version and variant, are random, so that each process has its own id.
 import contextlib
 import hashlib
 import os
-from uuid import UUID, getnode
+from uuid import UUID
+
+from covey.system.boot import boot_id
 
 _CONTEXT = b"covey node 1\0"
 _KEY_HASH_SIZE = 7
@@ -45,12 +47,7 @@ def machine_mark(curve_key: bytes) -> str:
 
     Cloned disks share a machine id, so this uses the boot id instead.
     """
-    parts = [b"covey machine 1\0", curve_key]
-    try:
-        with open("/proc/sys/kernel/random/boot_id", "rb") as file:
-            parts.append(file.read())
-    except OSError:
-        parts.append(getnode().to_bytes(8, "big"))
+    parts = [b"covey machine 1\0", curve_key, boot_id()]
     with contextlib.suppress(OSError):
         parts.append(str(os.stat("/proc/self/ns/net").st_ino).encode())
     return hashlib.sha256(b"".join(parts)).hexdigest()[:8]

@@ -462,3 +462,30 @@ def test_a_transfer_stores_the_source_or_changes_nothing(old, interrupted, new, 
             may_be_lost = force or not is_foreign if is_replaced else delete
             assert content is None or may_be_lost or tree.get(path) == content
         assert not leftovers(inbox)
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_a_mode_changes_in_place_unless_a_backup_shares_the_file(tmp_path, has_backup):
+    source = write_tree(tmp_path / "source", {"sub/file": b"1"}) / "sub/file"
+    source.chmod(0o600)
+    deliver(tmp_path / "source", tmp_path / "in")
+    stored = tmp_path / "in/data/sub/file"
+    if has_backup:
+        os.link(stored, tmp_path / "backup")
+    source.chmod(0o644)
+    os.utime(source, (5, 5))
+    with stored.open("rb") as opened:
+        assert deliver(tmp_path / "source", tmp_path / "in").outcome == "updated"
+        assert stat.S_IMODE(os.fstat(opened.fileno()).st_mode) == (0o600 if has_backup else 0o644)
+    assert (mode_of(stored), stored.stat().st_mtime) == (0o644, 5)
+
+
+def test_force_replaces_a_file_that_the_receiver_cannot_read(inbox, new, monkeypatch):
+    def deny(*_):
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr("covey.files.store.hash_file", deny)
+    with pytest.raises(PermissionError):
+        deliver(new, inbox)
+    deliver(new, inbox, force=True, delete=True)
+    assert read_tree(inbox / "data") == NEW

@@ -5,8 +5,10 @@ import random
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from covey.files.block_sets import numbers_in
-from covey.files.exclusions import encoded_patterns
+from covey.files.exclusions import Exclusions
 from covey.files.source import Source
 from covey.files.state import open_inbox
 from covey.files.store import Store, tidy
@@ -75,9 +77,14 @@ class Transfer:
     def __init__(
         self, path: Path, inbox: Path, *, follow_links=False, exclude=(), worker=None, **options
     ) -> None:
-        offer = Offer("0" * 32, b"data", 0, exclude=encoded_patterns(exclude), **options)
-        self.source = Source(path, follow_links=follow_links, exclude=offer.exclude, reads_all=offer.force)
+        offer = Offer("0" * 32, b"data", 0, **options)
+        exclusions = Exclusions(exclude, delete=offer.delete)
+        offer = replace(offer, exclude=exclusions.for_receivers(path, "data"))
+        self.source = Source(
+            path, follow_links=follow_links, exclude=exclusions.patterns, reads_all=offer.force
+        )
         self.source.scan(lambda: None)
+        offer = replace(offer, origins=self.source.origins)
         open_inbox(os.fsencode(inbox))
         self.store = Store(os.fsencode(inbox), offer, self.source.manifest, worker or Inline())
         self.lacking: list[int] = []

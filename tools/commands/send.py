@@ -78,7 +78,8 @@ _LEAVING_TIME = 1.0
     "--exclude",
     multiple=True,
     metavar="PATTERN",
-    help="Neither read, send nor delete what matches this pattern of .gitignore; repeatable.",
+    help="Neither read, send nor delete what matches this pattern of .gitignore, which is relative to PATH, such as"
+    " /uploads; repeatable.",
 )
 @click.option(
     "--keep", is_flag=True, help="Stay until Ctrl-C, and serve each machine that appears later too."

@@ -40,7 +40,7 @@ def test_names_are_text_and_any_failure_is_the_exit_status(tmp_path, covey_netwo
         assert done.returncode == 1
         assert done.stdout.splitlines() == [
             r"gpu\x1b1   failed     'data/a\x1b[2J\nb' was changed on that machine, or not written by covey;"
-            " --force replaces it",
+            " --exclude '/a?\\[2J?b' leaves it alone, or --force replaces it",
             r"  replace  data/a\x1b[2J\nb",
         ]
         done = run_covey("send", source, "--force")
