@@ -4,6 +4,7 @@ A port's state is part of its service's name, so a change of it arrives as `With
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import Awaitable, Callable
 from uuid import UUID
@@ -23,7 +24,7 @@ class LogEntry(Value):
 
     fields: dict[str, object]
     line: str
-    """Empty if the next entry says it all."""
+    """Empty if the next entry says it all, or if the event concerns an internal service."""
     event: Event | None = None
     """None for the beginning and the end of maintenance."""
 
@@ -92,8 +93,13 @@ class EventLog:
     def _entry(self, event: Event, now: float) -> LogEntry:
         fields = event_fields(event, now)
         usual = LogEntry(fields, event_line(event, now), event)
-        if not isinstance(event, Offered | Withdrew) or (port := wire.decode(event.service)) is None:
+        if not isinstance(event, Offered | Withdrew):
             return usual
+        port = wire.decode(event.service)
+        if port is None:
+            is_internal = "/$" in f"/{event.service}"
+            is_verbose = logging.getLogger().isEnabledFor(logging.INFO)
+            return LogEntry(fields, "", event) if is_internal and not is_verbose else usual
         peer = event.peer
         key = wire.port_key(event.service)
         details = self._details(peer)

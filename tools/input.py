@@ -2,6 +2,7 @@
 
 import asyncio
 import codecs
+import os
 import select
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -75,7 +76,9 @@ def found_program(program: Sequence[str]) -> tuple[str, ...]:
     import shutil  # It loads three compression libraries, and few commands need it.
 
     if (path := shutil.which(program[0])) is None:
-        raise OptionError("command", f"program {program[0]!r} was not found, or is not executable")
+        is_relative = bool(os.path.dirname(program[0])) and not os.path.isabs(program[0])
+        where = f" in the working folder {os.getcwd()}" if is_relative else ""
+        raise OptionError("command", f"program {program[0]!r} was not found{where}, or is not executable")
     return (path, *program[1:])
 
 

@@ -21,6 +21,7 @@ from covey.tools.advice import count_text
 
 from .event_log import EventLog, LogEntry
 from .nodes import mesh_title, version_of
+from .output import timestamp
 from .reports import ORDERLY, shown_services, state_text
 from .screen import Scroller, full_screen, line_of, text_of
 
@@ -110,8 +111,9 @@ class AgentView:
         self._scroller = Scroller()
 
     def note(self, line: str) -> None:
-        """Add a line to the events."""
-        self._events.append(line)
+        """Add a line to the events, without today's date, for which a terminal has no room."""
+        today, _, _ = timestamp(time.time()).partition("T")
+        self._events.append(line.removeprefix(f"{today}T"))
 
     def handle_event(self, event: Event, now: float) -> None:
         """Keep track of lost peers."""

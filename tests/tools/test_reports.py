@@ -93,12 +93,12 @@ def test_every_event_is_formatted(event: Event, rest: dict[str, object], words: 
     assert fields == {**rest, "time": NOW}
     assert next(iter(fields)) == "event"
     assert json.loads(json.dumps(fields)) == fields
-    assert re.fullmatch(r"\d\d:\d\d:\d\d\.123 " + re.escape(words), event_line(event, NOW))
+    assert re.fullmatch(r"2023-11-1\dT\d\d:\d\d:\d\d\.123 " + re.escape(words), event_line(event, NOW))
 
 
 def test_the_tipc_state_is_formatted_like_an_event() -> None:
     line = note_line("tipc", "TIPC node kitchen", NOW)
-    assert re.fullmatch(r"\d\d:\d\d:\d\d\.123 tipc     TIPC node kitchen", line)
+    assert re.fullmatch(r"2023-11-1\dT\d\d:\d\d:\d\d\.123 tipc     TIPC node kitchen", line)
 
 
 def test_names_from_the_network_cannot_control_the_terminal() -> None:

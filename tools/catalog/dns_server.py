@@ -5,6 +5,7 @@ the forged address of a load balancer cannot lock it out.
 """
 
 import asyncio
+import errno
 import socket
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -37,6 +38,11 @@ RATE = 100.0
 """Uncached queries per second, per source. This is above the handshake rate, as a resolver serves many clients."""
 _NAME_CHECK_INTERVAL = 1.0
 """Seconds between searches for names that collide, while the catalog changes."""
+_IN_USE = (
+    "in use by another program",
+    "the likely causes are systemd-resolved, which has port 53, and another agent; choose a free port, and"
+    " `covey doctor --dns PORT` shows how to send queries there",
+)
 
 
 class DnsServer:
@@ -91,6 +97,7 @@ class DnsServer:
             if version != catalog.version:
                 version = catalog.version
                 self._zone.warn_of_shadowed_ports()
+                catalog.warn_of_shared_names()
             await asyncio.sleep(_NAME_CHECK_INTERVAL)
 
     async def _listen(self, host: str | None, port: int) -> OpenPort:
@@ -102,7 +109,7 @@ class DnsServer:
                     opened.callback(_Datagrams(self, _udp_socket(stream.family, stream.getsockname())).close)
                 sockets = self._sockets.enter_context(opened.pop_all())
         except OSError as error:
-            raise ResourceError.of(f"DNS port {port}", error) from error
+            raise ResourceError.of(f"DNS port {port}", error, {errno.EADDRINUSE: _IN_USE}) from error
         return OpenPort.closed_by(server.port, sockets.close)
 
     async def _close(self) -> None:

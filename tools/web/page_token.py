@@ -23,8 +23,8 @@ _POLL_INTERVAL = 1.0
 _FORMAT = re.compile(r"[A-Za-z0-9._~+/=-]{16,256}")
 """What a bearer token may contain (RFC 6750), at a length that cannot be guessed."""
 _DENIED = (
-    "This needs the agent's token. Open the URL that the agent has printed at its start,"
-    " or send the header 'Authorization: Bearer TOKEN'.\n"
+    "This needs the agent's token. The agent names its file at the start of its log."
+    " Add ?token=TOKEN to the URL, or send the header 'Authorization: Bearer TOKEN'.\n"
 )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import sys
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from importlib import resources
@@ -123,8 +124,16 @@ class StatusPage:
         query = "" if self.token is None else f"?{urlencode({'token': self.token.text})}"
         return f"http://{self._address}/{query}"
 
+    @property
+    def directions(self) -> str:
+        """Says where the page is. Only a terminal gets the token, because others may read a journal or a log file."""
+        if self.token is None or sys.stderr.isatty():
+            return f"this node is shown at {self._url}"
+        url = f"http://{self._address}/?token=TOKEN"
+        return f"this node is shown at {url}, where TOKEN is the content of {self.token.path}"
+
     def _report_new_token(self) -> None:
-        _log.warning("the page's token was replaced; this node is now shown at %s", self._url)
+        _log.warning("the page's token was replaced; %s", self.directions)
 
     def serve_api(self, api: WebApi, admission: ClientAdmission) -> None:
         """Also serve topics and services, and report refused connections. Call it before the server starts."""

@@ -131,7 +131,7 @@ async def test_a_database_is_found_by_name_through_a_failover(lan, tmp_path):
         'mount --bind /run/etc/resolv.conf "$to"'
     )
     line = (tmp_path / "covey.conf").read_text().splitlines()[-1]
-    await prints(client, "covey doctor --wait 0.2", re.escape(f"`{line}`"))
+    await prints(client, "covey doctor --wait 0.2", re.escape(line))
     await start(client, "dnsmasq --no-daemon --no-resolv --conf-file=covey.conf")
 
     async def role_at(name):

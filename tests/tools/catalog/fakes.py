@@ -20,6 +20,9 @@ class FakeCatalog:
         self.is_settled = self.is_complete = True
         self.set(*instances)
 
+    def warn_of_shared_names(self):
+        """The instances of these tests have no namesakes."""
+
     def set(self, *instances):
         self.index.update(UUID(int=1), instances)
         self.version += 1

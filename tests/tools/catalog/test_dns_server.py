@@ -97,7 +97,7 @@ async def test_an_idle_connection_is_closed():
 
 
 async def test_a_port_in_use_is_reported(served):
-    with pytest.raises(ResourceError, match="DNS port"):
+    with pytest.raises(ResourceError, match=r"DNS port.*systemd-resolved"):
         await DnsServer([TcpAddress(*served[1])], "x").serving(CATALOG).__aenter__()
 
 

@@ -1,6 +1,8 @@
 import asyncio
 import json
+import logging
 import os
+import re
 import socket
 from pathlib import Path
 
@@ -9,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from covey.discovery.interfaces import choose
-from covey.mesh.events import Entered, Exited
+from covey.mesh.events import Entered, Exited, Offered
 from covey.system.interface_record import Flag, Interface
 from covey.tools.commands.agent import choose_report, command, notify_systemd, report_json, report_lines
 from covey.tools.reports import Machine
@@ -40,6 +42,15 @@ async def test_lines_begin_with_the_start_and_the_tipc_state(
     assert started.endswith("started  me tcp://10.0.0.99:49152 in mesh lab")
     assert cluster.endswith("tipc     no TIPC here")
     assert len(events) == 2
+
+
+@pytest.mark.parametrize(("level", "count"), [(logging.WARNING, 1), (logging.INFO, 3)])
+async def test_internal_services_are_logged_only_on_request(capfd, caplog, level, count):
+    caplog.set_level(level)
+    services = "price/US$", "$covey/mqtt", "blocks/default/$transfer/e756/fetch"
+    await report_lines(FakeNode(events=[Offered(peer(), name) for name in services]), MACHINE)
+    lines = capfd.readouterr().out.splitlines()[2:]
+    assert [line.split()[-1] for line in lines] == [*services[:count]]
 
 
 async def test_it_says_which_interfaces_are_used_and_why_others_are_not(
@@ -85,6 +96,29 @@ def test_a_second_configuration_file_is_refused(tmp_path: Path, monkeypatch: pyt
     assert (result.exit_code, "takes one file" in result.output) == (2, True)
 
 
+def test_the_error_for_a_relative_check_names_the_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("agent.toml").write_text("offer.web = {port = 80, check = ['./check.sh']}")
+    result = CliRunner().invoke(command, ["--check-config", "--config", "agent.toml"])
+    assert f"not found in the working folder {Path.cwd()}" in str(result.exception)
+
+
+@pytest.mark.lan
+async def test_a_dns_port_in_use_is_no_crash(lan):
+    first, second = lan(hosts=2).hosts
+    watcher = await first.start(covey_command("agent", "--json"))
+    await watcher.read_json(event="started")
+    with second.socket() as taken:
+        taken.bind(("127.0.0.1", 53))
+        taken.listen()
+        done = await second.run(covey_command("agent", "--name", "late", "--dns", "53"), check=False)
+    assert re.match(r"[\d-]+T[\d:.]+ covey: DNS port 53: .*systemd-resolved", done.errors)
+    # The failed agent may or may not have met the watcher, so a further node marks the end of its events.
+    await second.start(covey_command("agent", "--name", "next"))
+    while (event := await watcher.read_json()).get("name") != "next":
+        assert not event.get("failed")
+
+
 @pytest.mark.lan
 @pytest.mark.parametrize(
     ("options", "needs_token"),
@@ -117,6 +151,10 @@ async def test_the_page_needs_a_token_where_it_would_expose_a_protected_mesh(
         bearer = "-H", f"Authorization: Bearer {token}"
         assert {await status_of(path, *bearer) for path in paths} == {"200"}
         assert await status_of(f"topics/t?token={token}", *bearer) in ("401", "404")
+        agent.terminate()
+        log = (await agent.finish()).errors
+        assert token not in log
+        assert all(re.match(r"[\d-]+T[\d:.]+ ", line) for line in log.splitlines())
 
 
 @pytest.mark.lan

@@ -1,6 +1,7 @@
 """Invalid input and system errors produce one line with the problem and its fix, and exit status 2."""
 
 import os
+import re
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -30,7 +31,7 @@ def complaint_of(*arguments: str) -> str:
     """Run a command that must fail, and return its one-line error."""
     result = run_covey(*arguments)
     assert result.returncode == 2, result.stderr
-    assert result.stderr.startswith("covey: ")
+    assert re.match(r"([\d-]+T\S+ )?covey: ", result.stderr)
     assert result.stderr.count("\n") == 1, result.stderr
     return result.stderr
 

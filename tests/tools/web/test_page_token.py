@@ -63,7 +63,17 @@ async def test_a_new_token_ends_the_streams_of_the_former_one(client, token, fil
         file.unlink()
         await stream.read()
     assert await status_of(client, "/metrics", params=former) == 401
-    assert f"?token={file.read_text().strip()}" in caplog.text
+    assert str(file) in caplog.text
+    assert file.read_text().strip() not in caplog.text
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+async def test_only_a_terminal_is_shown_the_token(token, monkeypatch, is_terminal):
+    node = fake_mesh(5, 5)
+    page = StatusPage(node, Status(node, "secret", ()), TcpAddress("127.0.0.1", 0), token=token)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: is_terminal)
+    assert (token.text in page.directions) == is_terminal
+    assert (token.path in page.directions) != is_terminal
 
 
 @not_on_windows("it has no such permissions")
