@@ -28,7 +28,7 @@ from covey.util.logs import get_logger
 from covey.util.timers import EarliestTimer
 
 from ..events import Entered, Exited, Whisper
-from ..pairing import removal_advice
+from ..pairing import mesh_command, removal_advice
 from .host import ROSTER_PREFIX, RosterHost, SecretUser, short
 
 if TYPE_CHECKING:
@@ -130,6 +130,16 @@ class RosterKeeper:
         """Whether this node has an entry that no known removal excludes."""
         return self.record is not None and self.record.is_member
 
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node has learned that a removal excludes it."""
+        return self.record is not None and not self.record.is_member
+
+    @property
+    def advice(self) -> str:
+        """How this machine can return if it was removed."""
+        return removal_advice(self.mesh, self.trust.secret.path)
+
     async def update(
         self, change: Change | None = None, *, switch_delay: float = 0.0, must_store: bool = False
     ) -> Outcome | None:
@@ -221,8 +231,8 @@ class RosterKeeper:
 
     def _use(self, record: MemberRecord | None) -> None:
         self.record = record
-        if record is not None and not record.is_member:
-            self._warn(removal_advice(self.mesh))
+        if self.is_removed:
+            self._warn(self.advice)
         # A new digest would make all peers call this node, which is about to drop them.
         if self._must_switch:
             return
@@ -238,7 +248,7 @@ class RosterKeeper:
         if outcome.has_copy:
             self._warn(
                 f"a removal from mesh {self.mesh!r} was stored only for this user ({outcome.error}); "
-                "to store it for all programs of this machine, run: sudo covey members"
+                f"to store it for all programs of this machine, run: sudo {mesh_command('members', self.mesh)}"
             )
             return
         self._retry_timer.set(self._loop.time() + _RETRY_INTERVAL)

@@ -6,19 +6,23 @@ import socket
 import sys
 import time
 from collections.abc import Collection
+from typing import Final
 
 from covey.errors import CoveyError, KeyFileError
-from covey.mesh.pairing import invite_command, removal_advice
+from covey.mesh.pairing import belongs_to_machine, invite_command, removal_advice
 from covey.security.curve.keys import CurveKeys
-from covey.security.member_files import SECRET_FILE, Store, stores, system_store
+from covey.security.member_files import SECRET_FILE, Store, stores
 from covey.security.member_record import MemberRecord
 from covey.security.own_secret import make_membership, own_store
 from covey.security.roster import store as roster_files
-from covey.security.roster.core import Applicant, Listing, decode, encode, origin_of
+from covey.security.roster.core import Applicant, Entry, Listing, Roster, decode, origin_of
 from covey.security.secret import Secret
 from covey.system.accounts import invoking_account, own_uid, user_name
 from covey.system.files import locked
 from covey.system.shell import shell_command
+
+SYSTEM_HINT: Final = "with sudo and --system for a machine's membership"
+"""Completes the advice to pair another machine, whose store is unknown here."""
 
 
 class OutdatedInviter(CoveyError):
@@ -31,7 +35,7 @@ class OutdatedInviter(CoveyError):
         super().__init__(
             f"the inviting machine has missed a change of {mesh!r}, such as a removal, or was removed itself; nothing "
             f"was changed. Unless it was removed, run `{invite_command(mesh)}` here, and the command that it prints "
-            f"there. To give up the removals that {store.holder} knows, and admit those machines again, "
+            f"there, {SYSTEM_HINT}. To give up the removals that {store.holder} knows, and admit those machines again, "
             f"first run: {leave}"
         )
 
@@ -42,7 +46,7 @@ class OutdatedInviter(CoveyError):
 def refuse_if_removed(secret: Secret, mesh: str) -> None:
     """Raise CoveyError if a secret is the random one of a removed machine."""
     if secret.member is not None and not secret.member.is_member:
-        raise CoveyError(removal_advice(mesh))
+        raise CoveyError(removal_advice(mesh, secret.path))
 
 
 def offered_list(secret: Secret, *, is_membership: bool) -> tuple[bytes, tuple[bytes, ...]]:
@@ -57,8 +61,8 @@ def offered_list(secret: Secret, *, is_membership: bool) -> tuple[bytes, tuple[b
     return (origin_of(secret) if can_found else b""), ()
 
 
-def enlist(secret: Secret, mesh: str, request: bytes) -> bytes:
-    """Add the machine that has sent a request, and return the list for it. The first invitation founds the list.
+def enlist(secret: Secret, mesh: str, request: bytes) -> tuple[Roster, Entry]:
+    """Add the machine that has sent a request, and return the list and its entry. The first invitation founds the list.
 
     Raises:
         CoveyError: the request is malformed, the list is full or cannot be founded, or this machine was removed.
@@ -79,20 +83,22 @@ def enlist(secret: Secret, mesh: str, request: bytes) -> bytes:
 
     def invite(listing: Listing) -> Listing:
         if not listing.is_member:
-            raise CoveyError(removal_advice(mesh))
+            raise CoveyError(removal_advice(mesh, path))
         return listing.inviting(machine, now)
 
     outcome = roster_files.update(path, invite)
     if outcome is None:
         raise CoveyError("the secret was replaced during the invitation; invite the machine again")
-    return encode(outcome.listing.roster)
+    roster = outcome.listing.roster
+    return roster, next(entry for entry in roster.entries if entry.machine == machine)
 
 
 def account_of(path: str) -> str:
     """Return whose membership a secret's file is, as the list shows it."""
-    folder = os.path.dirname(os.path.dirname(os.path.abspath(path)))
-    if folder == os.path.abspath(system_store().path):
+    path = os.path.abspath(path)
+    if belongs_to_machine(path):
         return "system"
+    folder = os.path.dirname(os.path.dirname(path))
     behind_sudo = any(store.scope == "sudo" and store.path == folder for store in stores())
     if behind_sudo and (user := invoking_account()) is not None:
         return user.name

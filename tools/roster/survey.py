@@ -12,7 +12,7 @@ import click
 
 from covey.endpoint import without_port
 from covey.errors import CoveyError
-from covey.mesh.pairing import invite_command, removal_advice
+from covey.mesh.pairing import belongs_to_machine, invite_command
 from covey.mesh.roster.host import short
 from covey.mesh.roster.keeper import RosterKeeper, announced_id
 from covey.security.member_files import SecretSource, find_store, system_store
@@ -22,7 +22,7 @@ from covey.system.shell import shell_command
 from covey.tools.advice import printable
 from covey.tools.nodes import inspector_of, open_node, secret_of
 from covey.tools.options import MeshOptions, mesh_argument
-from covey.tools.pairing.listing import refuse_if_removed
+from covey.tools.pairing.listing import SYSTEM_HINT, refuse_if_removed
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -89,10 +89,12 @@ def listed_node(options: MeshOptions, *, advice: str = "") -> Node:
     node = open_node(options, explains_itself=True)
     secret = secret_of(node)
     if secret is None or secret.member is None:
+        if secret is not None and belongs_to_machine(secret.path):
+            invite = f"sudo {invite} --system"
         raise click.UsageError(
             "this membership has no list of members, because its secret was copied, or was paired by an earlier "
             f"version. To get the list, pair each machine once: run `{invite}` on a member, and the command that it "
-            f"prints on the other{advice and f'. {advice}'}"
+            f"prints on the other, {SYSTEM_HINT}{advice and f'. {advice}'}"
         )
     refuse_if_removed(secret, options.mesh)
     # While the members change secrets, they refuse each other's handshakes, which is no news to the user.
@@ -151,7 +153,7 @@ async def current_listing(keeper: RosterKeeper) -> Listing:
     if outcome is None:
         raise CoveyError("the secret was replaced meanwhile, and the list of members with it")
     if not outcome.listing.is_member:
-        raise CoveyError(removal_advice(keeper.mesh))
+        raise CoveyError(keeper.advice)
     return outcome.listing
 
 

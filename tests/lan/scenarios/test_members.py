@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+import covey
+
 pytestmark = pytest.mark.lan
 
 _FIREWALL = """nft -f - <<END
@@ -28,6 +30,9 @@ class Machine:
         self.name = host.name
         self.folder = folder / "config" / "covey" / "covey"
         self.variables = {"XDG_CONFIG_HOME": str(folder / "config"), "COVEY_STATE_DIR": str(folder / "state")}
+
+    def secret(self):
+        return covey.Secret.read((self.folder / "secret").read_text(), self.name)
 
     async def start(self, *words):
         return await self.host.start([sys.executable, "-m", "covey", *words], env=self.variables)
@@ -117,6 +122,65 @@ async def test_a_machine_that_hears_no_broadcasts_catches_up_by_itself(paired, p
         office.variables["COVEY_SEED"] = desktop.variables["COVEY_SEED"] = office.host.address
     await office.serve()
     assert await desktop.may_call(office)
+
+
+@pytest.mark.parametrize("command", ["invite", "password", "rotate", "doctor"])
+async def test_a_command_that_uses_the_secret_first_learns_of_a_removal(paired, command):
+    office, cellar, laptop = await paired("office", "cellar", "laptop")
+    await office.serve()
+    await office.run("remove", "laptop")
+    match command:
+        case "invite":
+            assert (await cellar.invite(laptop)).status == 0
+            # The laptop has run nothing, so only the inviter can have told the office of it.
+            assert "laptop" in [member["name"] for member in await office.members()]
+            assert await laptop.may_call(office)
+        case "password":
+            printed = await cellar.run("mqtt", "password", "plug", "lamp")
+            assert len(set(printed.output.splitlines())) == 2
+            assert printed.output == (await office.run("mqtt", "password", "plug", "lamp")).output
+        case "rotate":
+            assert (await cellar.run("secret", "rotate", str(cellar.folder / "secret"))).status == 0
+            assert cellar.secret().successor is not None
+        case "doctor":
+            assert "another secret" not in (await cellar.run("doctor", "--wait", "1")).output
+    assert cellar.secret() == office.secret()
+
+
+async def test_without_a_node_the_files_decide(paired):
+    office, _ = await paired("office", "cellar")
+    expected = await office.run("mqtt", "password", "plug")
+    printed = await office.run("mqtt", "password", "plug", "--interface", "absent0")
+    assert (printed.status, printed.output, expected.errors) == (0, expected.output, "")
+    (line,) = printed.errors.splitlines()
+    assert "the members were not asked" in line
+
+
+async def test_a_removal_during_an_invitation_is_reported(paired):
+    office, cellar, laptop = await paired("office", "cellar", "laptop")
+    await office.serve()
+    inviting = await cellar.start("invite", "--json")
+    code = (await inviting.read_json())["codes"][0]
+    await office.run("remove", "laptop")
+    await laptop.run("join", code, "--name", "laptop")
+    invited = await inviting.finish()
+    assert (invited.status, "invite it once more" in invited.errors) == (2, True)
+
+
+async def test_pairing_again_does_not_hide_the_machines_membership(paired, tmp_path):
+    office, cellar = await paired("office", "cellar")
+    (tmp_path / "etc").mkdir()
+    cellar.folder.rename(tmp_path / "etc" / "covey")
+    cellar.variables["COVEY_SYSTEM_DIR"] = str(tmp_path / "etc")
+    await office.serve()
+    await office.run("remove", "cellar")
+    assert "`sudo covey join CODE --system` here" in (await cellar.run("members")).errors
+
+    refused = await office.invite(cellar)
+    assert (refused.status, "sudo covey join CODE --system" in refused.errors) == (2, True)
+    assert not cellar.folder.exists()
+    assert (await office.invite(cellar, "--system")).status == 0
+    assert await cellar.may_call(office)
 
 
 async def test_a_repeated_removal_promises_no_more_than_it_knows(paired):

@@ -1,0 +1,69 @@
+"""Meets the running members before a command hands out, changes or tests a listed secret.
+
+The files lack a removal that happened while this account ran nothing, or that only read-only services have followed.
+"""
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from covey.errors import CoveyError
+from covey.security.secret import Secret
+from covey.tools.output import write_notice
+from covey.tools.signals import run_interruptible
+from covey.util import timeouts
+
+_WAIT = timeouts.Default(1.0)
+"""Seconds to look for members. The search goes on for as long as they keep answering."""
+
+
+def caught_up(secret: Secret, **settings: Any) -> Secret:
+    """Return the current form of a secret, and store what the running members know. Without them, the files decide.
+
+    Args:
+        settings: arguments for `Node`, except the credentials.
+    """
+    if secret.member is None or not secret.member.is_member:
+        return secret
+    from covey.mesh.node import Node
+
+    from .survey import keeper_of, take_survey
+
+    record = secret.member
+
+    async def meet() -> int:
+        nonlocal record
+        # A seed's port belongs to the agent that runs on this machine.
+        async with Node(**settings | {"trust": Secret.load(secret.path), "gossip_bind": None}) as node:
+            keeper = keeper_of(node)
+            with suppress(CoveyError):  # The record says whether this machine was removed.
+                await take_survey(node, _WAIT)
+        record = keeper.record or record
+        return 0
+
+    try:
+        with _without_warnings():
+            if status := run_interruptible(meet):
+                raise SystemExit(status)
+    except (CoveyError, OSError) as error:
+        write_notice(f"the members were not asked whether the secret has changed: {error}")
+    current = Secret.load(secret.path)
+    if record.retires(current.fingerprint):  # No file could be written.
+        current.become(Secret.read(record.secret, "the list of members"))
+        current.member = record
+    current.source = secret.source
+    return current
+
+
+@contextmanager
+def _without_warnings() -> Iterator[None]:
+    """Hide the warnings of a node that the user has not asked for, except with --verbose."""
+    logger = logging.getLogger("covey")
+    level = logger.level
+    if logger.getEffectiveLevel() == logging.WARNING:
+        logger.setLevel(logging.ERROR)
+    try:
+        yield
+    finally:
+        logger.setLevel(level)
