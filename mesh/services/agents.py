@@ -1,4 +1,4 @@
-"""Follows which agents are in maintenance, and remembers the tags of one that may only be restarting.
+"""Follows which agents are in maintenance or behind NAT, and remembers the tags of one that may only be restarting.
 
 A caller that starts meanwhile has never met that agent, so the providers beside it state those tags in their details.
 """
@@ -11,11 +11,12 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from covey.system.interface_lookup import is_local_address
 from covey.util.timers import EarliestTimer
 from covey.util.values import Value
 
 from ..events import AnyEvent, Entered, Exited, Joined, Restated
-from ..headers import HEADER_HOST, MAX_DETAILS, MAX_GROUPS
+from ..headers import HEADER_HOST, MAX_DETAILS, MAX_GROUPS, machine_in
 from ..members.interface import Members
 from ..peer import ExpulsionReason, Peer
 
@@ -30,6 +31,8 @@ _EXPULSIONS = frozenset(get_args(ExpulsionReason))
 class _Details(Value):
     """The part of a node's details that concerns calls."""
 
+    addresses: tuple[str, ...] = ()
+    inner: tuple[str, ...] = ()
     maintenance: str = ""
     kept_tags: tuple[str, ...] = ()
     """The tags that a provider keeps while its agent restarts."""
@@ -56,6 +59,8 @@ class Agents:
         """The agents that have just exited, each with the time at which it is forgotten."""
         self._kept_tags: dict[UUID, frozenset[str]] = {}
         """The tags of each provider that states those of its restarting agent."""
+        self._without_nat: set[UUID] = set()
+        """The agents that this node is known to see at an address of their own machine."""
         self._timer = EarliestTimer(self._expire)
 
     def start(self) -> None:
@@ -75,6 +80,17 @@ class Agents:
     def absent_in_service(self) -> list[Peer]:
         """Return the agents that may be restarting, and were not in maintenance."""
         return [agent for agent in self.absent() if agent.uuid not in self._maintenance]
+
+    def is_on_machine_of(self, agent: Peer, peer: Peer) -> bool:
+        """Return whether a peer runs on an agent's machine.
+
+        Behind NAT, all machines of a site have the router's address, so their host names must match too. Elsewhere the
+        address is enough, because a container on the host's network may have a host name of its own.
+        """
+        if host_of(peer) != host_of(agent):
+            return False
+        known_names = {machine_in(peer.headers), machine_in(agent.headers)} - {""}
+        return agent.uuid in self._without_nat or len(known_names) < 2
 
     def with_kept_tags(self, provider: Peer) -> Peer:
         """Return a provider whose groups include the tags that it keeps while its agent restarts."""
@@ -124,13 +140,17 @@ class Agents:
         self._remember(agent, self._clock() + _RESTART_TIME)
         # A machine may have booted again before its former agent counts as dead.
         for peer in self._members.peers():
-            if HEADER_HOST in peer.headers and peer.groups and host_of(peer) == host_of(agent):
+            if HEADER_HOST in peer.headers and peer.groups and self.is_on_machine_of(agent, peer):
                 self._replace_predecessors(peer)
 
     def _read_details(self, agent: Peer) -> None:
         if HEADER_HOST not in agent.headers or agent.uuid not in self._members.known():
             return
-        reason = _maintenance_in(self._members.details_of(agent.uuid))
+        details = self._members.details_of(agent.uuid)
+        if agent.uuid not in self._without_nat and _has_own_address(agent, _decode(details)):
+            self._without_nat.add(agent.uuid)
+            self._on_change(agent.groups)
+        reason = _maintenance_in(details)
         former = self._maintenance.pop(agent.uuid, "")
         if reason:
             self._maintenance[agent.uuid] = reason
@@ -150,7 +170,7 @@ class Agents:
     def _replace_predecessors(self, agent: Peer) -> None:
         """Let a new agent's tags take the place of those that its machine had before."""
         for former, until in list(self._absent.values()):
-            if host_of(former) != host_of(agent):
+            if not self.is_on_machine_of(former, agent):
                 continue
             # A connection carries an agent's tags ahead of its maintenance, so a former one lasts a little longer.
             if agent.groups and former.uuid not in self._maintenance:
@@ -165,6 +185,7 @@ class Agents:
 
     def _forget(self, agent: Peer) -> None:
         self._absent.pop(agent.uuid, None)
+        self._without_nat.discard(agent.uuid)
         self._maintenance.pop(agent.uuid, None)
         self._on_change(agent.groups)
 
@@ -179,6 +200,14 @@ class Agents:
 def host_of(peer: Peer) -> str:
     """Return a peer's endpoint without its port."""
     return peer.endpoint.rpartition(":")[0]
+
+
+def _has_own_address(agent: Peer, details: _Details) -> bool:
+    """Return whether this node sees an agent at an address of that agent's machine, and not at a router's."""
+    seen = host_of(agent).partition("://")[2]
+    is_ipv6 = seen.startswith("[")
+    is_listed = any(entry.partition("/")[0] == seen for entry in (*details.addresses, *details.inner))
+    return is_ipv6 or is_listed or is_local_address(seen)
 
 
 def with_tags_stated(details: str, kept_tags: Collection[str]) -> str:

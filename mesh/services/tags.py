@@ -17,7 +17,7 @@ from ..headers import HEADER_HOST
 from ..members.interface import AbsentMember, Members
 from ..peer import Peer
 from ..trust_mode import Trust
-from .agents import Agents, host_of
+from .agents import Agents
 
 Tags: TypeAlias = frozenset[str]
 NO_TAGS: Final[Tags] = frozenset()
@@ -54,13 +54,13 @@ def lacking_tags(peer: Peer, tags: Tags, authority: Trust | None) -> Tags:
     return frozenset(tag for tag in tags if not has_own_tags(peer, frozenset((tag,)), authority))
 
 
-def inherits_tags(provider: Peer, agent: Peer, authority: Trust | None) -> bool:
+def inherits_tags(provider: Peer, agent: Peer, authority: Trust | None, agents: Agents) -> bool:
     """Whether `agent` is the agent of the provider's machine."""
     if HEADER_HOST not in agent.headers or not _can_inherit(provider):
         return False
     if authority is not None and provider.public_key != agent.public_key:
         return False
-    return not agent.relay and host_of(provider) == host_of(agent)
+    return not agent.relay and agents.is_on_machine_of(agent, provider)
 
 
 def _can_inherit(provider: Peer) -> bool:
@@ -96,7 +96,8 @@ class TagFilter:
     def _maintenance_of(self, provider: Peer, tags: Tags) -> str:
         """Return the reason for maintenance if the provider's agent is in it, and has one of the tags."""
         for agent, reason in self.agents.in_maintenance():
-            if not tags.isdisjoint(agent.groups) and inherits_tags(provider, agent, self._authority):
+            has_a_tag = not tags.isdisjoint(agent.groups)
+            if has_a_tag and inherits_tags(provider, agent, self._authority, self.agents):
                 return reason
         is_own_tag = not tags.isdisjoint(self._members.groups)
         if self.agents.own_maintenance and is_own_tag and self._is_agent_of(provider):
@@ -113,7 +114,8 @@ class TagFilter:
             return True
         restarting = [agent for agent in self.agents.absent() if has_own_tags(agent, lacking, authority)]
         return any(
-            inherits_tags(provider, agent, authority) for agent in [*self.owners(lacking), *restarting]
+            inherits_tags(provider, agent, authority, self.agents)
+            for agent in [*self.owners(lacking), *restarting]
         )
 
     def needs(self, member: AbsentMember, service: str, tags: Tags) -> bool:

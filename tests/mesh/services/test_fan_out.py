@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from covey.errors import NoService, ServiceError
 from covey.mesh import Offered, Peer, Withdrew
 from covey.mesh.headers import HEADER_HOST
+from covey.mesh.services.agents import Agents
 from covey.mesh.services.fan_out import recipients
 from covey.security.trust.permissions import Permissions
 from tests.waiting import event_of, until
@@ -58,20 +59,23 @@ async def test_a_service_is_renamed_in_one_step(enter):
     assert provider.own_services == set()
 
 
-def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine():
+async def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine():
     def peer(number, host, *groups, is_agent=False):
         headers = {HEADER_HOST: "any"} if is_agent else {}
         return Peer(UUID(int=number), "", f"tcp://10.0.0.{host}:{number}", headers, frozenset(groups))
 
+    def called(peers, providers, tags, authority=None):
+        return recipients(peers, providers, tags, authority, Agents(SimpleNamespace(), lambda _tags: None))
+
     agent, beside, other_agent = peer(1, 1, "gpu", is_agent=True), peer(2, 1), peer(3, 1, is_agent=True)
     lonely_agent, elsewhere = peer(4, 2, "gpu", is_agent=True), peer(5, 3)
     peers = [agent, beside, other_agent, lonely_agent, elsewhere]
-    assert recipients(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
-    assert recipients(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]
+    assert called(peers, [beside, other_agent, elsewhere], ["gpu"]) == [beside, lonely_agent]
+    assert called(peers, [agent, beside], ["gpu"]) == [agent, beside, lonely_agent]
     llama = peer(6, 1, "llama")
     far_llama = peer(7, 3, "llama")
     providers = [beside, llama, far_llama]
-    assert recipients([*peers, llama, far_llama], providers, ["gpu", "llama"]) == [llama]
+    assert called([*peers, llama, far_llama], providers, ["gpu", "llama"]) == [llama]
     other_member = replace(beside, public_key=b"another member")
     authority = SimpleNamespace(permissions_of=lambda _key: Permissions())
-    assert recipients([agent, other_member], [other_member], ["gpu"], authority) == [agent]
+    assert called([agent, other_member], [other_member], ["gpu"], authority) == [agent]

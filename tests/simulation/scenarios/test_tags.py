@@ -31,7 +31,7 @@ class Farm:
             await process.run(process.node.join(tag))
         return process
 
-    async def bench(self, name, *tags, host=None, limit=1):
+    async def bench(self, name, *tags, host=None, limit=1, **options):
         async def work(call):
             self.running[name] += 1
             self.most_at_once[name] = max(self.most_at_once[name], self.running[name])
@@ -41,7 +41,7 @@ class Farm:
                 self.running[name] -= 1
             return name
 
-        process = await self.node(name, *tags, host=host)
+        process = await self.node(name, *tags, host=host, **options)
         await process.enter(process.call(process.node.serve, "work", work, limit=limit))
         return process
 
@@ -379,3 +379,32 @@ async def test_a_rolling_update_loses_no_job_and_sends_none_to_a_machine_in_main
         assert set(farm.most_at_once) == {other.name for other in hosts if other is not host}
         set_maintenance(restarted, "")
     assert [result.error for result in await mapping] == [None] * 250
+
+
+@simulated
+async def test_the_machines_behind_one_nat_have_their_own_tags_and_maintenance(world):
+    farm = Farm(world)
+    caller = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    site = world.link("192.168.1", nat="cone")
+    agents = {}
+    for name in ("stm32", "pi"):
+        host = world.host(name, site)
+        agents[name] = await farm.node(f"{name}-agent", "bench", name, host=host, headers=AGENT, seeds="seed")
+        await farm.bench(name, host=host, seeds="seed")
+    await asyncio.sleep(5)
+    assert set(await asyncio.gather(*(ask(caller, "call", "stm32", 1) for _ in range(6)))) == {"stm32"}
+    assert await answering(caller, "bench") == {"stm32", "pi"}
+    set_maintenance(agents["stm32"], "new disk")
+    await asyncio.sleep(2)
+    assert await ask(caller, "call", "bench") == "pi"
+    assert await answering(caller, "bench") == {"pi"}
+
+
+@simulated
+async def test_without_nat_a_provider_with_its_own_host_name_has_its_agents_tags(world):
+    farm = Farm(world)
+    host = world.host("machine", farm.lan)
+    await start_agent(farm, host, "gpu")
+    host.name = "container"
+    await farm.bench("beside", host=host)
+    assert await ask(await farm.node("caller"), "call", "gpu") == "beside"
