@@ -60,6 +60,8 @@ class Timers[Key: Hashable]:
 
 _MAX_FIRST_HEARTBEAT: Final = 0.1
 """Seconds after which receivers notice the loss of an isolated message."""
+_WINDOW_SHARE: Final = 0.1
+"""The first heartbeat comes within this share of the transmit window's seconds, so that a repair is still possible."""
 
 
 class SpmSchedule:
@@ -68,8 +70,11 @@ class SpmSchedule:
     Heartbeat SPMs follow data and repairs at doubling intervals; ambient SPMs are sent while data is flowing.
     """
 
-    def __init__(self, minimum: float, maximum: float, ambient: float, now: float) -> None:
+    def __init__(
+        self, minimum: float, maximum: float, ambient: float, now: float, window: float = math.inf
+    ) -> None:
         self._minimum = minimum
+        self._max_first = min(_MAX_FIRST_HEARTBEAT, window * _WINDOW_SHARE)
         self._maximum = maximum
         self._ambient = ambient
         self._interval = minimum
@@ -82,7 +87,7 @@ class SpmSchedule:
         """Restart at twice the gap before this packet, because in paced traffic the next packet reveals a loss."""
         gap = now - self._data_sent_at
         self._data_sent_at = now
-        self._restart(now, max(self._minimum, min(2 * gap, _MAX_FIRST_HEARTBEAT)))
+        self._restart(now, max(self._minimum, min(2 * gap, self._max_first)))
 
     def hurry(self, now: float) -> None:
         """Restart at the shortest interval."""

@@ -67,6 +67,13 @@ def test_the_first_heartbeat_follows_the_pace_of_the_data(gap: float, delay: flo
     assert heartbeat.deadline == pytest.approx(gap + delay)
 
 
+def test_the_first_heartbeat_comes_while_a_short_window_still_has_the_packet() -> None:
+    heartbeat = SpmSchedule(0.005, 8.0, 0.5, 0.0, window=0.1)
+    heartbeat.spm_sent(0.0)
+    heartbeat.data_sent(0.3)
+    assert heartbeat.deadline == pytest.approx(0.31)
+
+
 def test_a_repair_starts_the_cadence_over() -> None:
     heartbeat = SpmSchedule(0.005, 8.0, 0.5, 0.0)
     for _ in range(12):
