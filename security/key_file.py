@@ -17,6 +17,8 @@ from covey.system.shell import shell_command
 
 MAX_KEY_FILE = 65_536
 """Maximum size of a key file, in bytes."""
+_CHUNK_SIZE = 65_536
+"""Bytes for each read. A read allocates all that it asks for, and a large limit would leave the process with that."""
 _MAX_REREADS = 100
 _LEFTOVER = r"\..+\.[0-9a-f]{16}"
 
@@ -82,7 +84,7 @@ def file_version(path: str | os.PathLike[str]) -> tuple[int, ...]:
 def _read_all(file: FileIO, limit: int) -> bytes:
     content = b""
     while len(content) < limit:
-        chunk = file.read(limit - len(content))
+        chunk = file.read(min(limit - len(content), _CHUNK_SIZE))
         if chunk is None:  # It is a pipe whose writer has not written yet.
             os.set_blocking(file.fileno(), True)
         elif not chunk:
