@@ -10,6 +10,8 @@ from collections.abc import Iterable
 
 from covey.util.values import Value
 
+UNKNOWN = "?"
+"""Replaces the header in the description of a member whose changes the describing node has not followed."""
 _MAX_LEVELS = 16
 """Maximum number of digests of one kind, because the header must fit into a datagram. More become `_ANY`."""
 _ANY = "*"

@@ -36,6 +36,7 @@ from covey.util.rate_limits import TokenBucket
 from ..headers import HEADER_HOLDINGS, HEADER_PREFIXES
 from ..peers.path import Route
 from ..peers.record import is_idle
+from . import holdings
 from .needs import AbsentMember, State
 from .prefixes import shareable_digests
 from .table import MEMORY
@@ -211,11 +212,12 @@ class Informant:
             self._announcer.describe_absent(asker, place, content, now)
 
     def _description_of(self, record: PeerRecord, now: float) -> Description:
-        announced = self._announcer.advertisement_of(record.uuid) or Advertisement(record.name, 1, 0)
+        latest = self._announcer.advertisement_of(record.uuid)
+        announced = latest or Advertisement(record.name, 1, 0)
         headers = {**record.headers, **announced.headers}
         headers[HEADER_PREFIXES] = shareable_digests(record.announced_prefixes, self._trust)
-        if record.may_be_outdated or self._announcer.has_untold_change(record.uuid):
-            headers.pop(HEADER_HOLDINGS, None)
+        if latest is None or record.may_be_outdated or self._announcer.has_untold_change(record.uuid):
+            headers[HEADER_HOLDINGS] = holdings.UNKNOWN
         current = replace(
             announced,
             headers=headers,

@@ -8,7 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from ..headers import HEADER_HOLDINGS, HEADER_HOST, HEADER_MQTT, HEADER_PREFIXES
-from .holdings import Holdings
+from .holdings import UNKNOWN, Holdings
 from .prefixes import digests_of, may_match
 
 if TYPE_CHECKING:
@@ -119,10 +119,12 @@ class AbsentMember:
 
     def may_store(self, pattern: str, answered: Collection[str]) -> bool:
         """Return whether the member may be a keeper for a pattern, whose topics the `answered` patterns lack."""
-        if (holdings := _holdings_in(self.advertisement)) is not None:
-            return holdings.may_store(pattern, answered)
-        # An earlier release announces no holdings, but its keepers both publish and subscribe.
-        return not (answered or self.advertisement.is_silent or self.advertisement.has_no_subscriptions)
+        advertisement = self.advertisement
+        if advertisement.headers.get(HEADER_HOLDINGS) == UNKNOWN:
+            # A connected member beyond the link announces no changes, but a keeper both publishes and subscribes.
+            return not (answered or advertisement.is_silent or advertisement.has_no_subscriptions)
+        holdings = _holdings_in(advertisement)
+        return holdings is not None and holdings.may_store(pattern, answered)
 
 
 Need = Callable[[AbsentMember], bool]
