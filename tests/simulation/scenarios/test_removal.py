@@ -1,6 +1,7 @@
 """A removal stops the messages of the removed machine's `mesh://` sockets, and costs the other sockets none."""
 
 import asyncio
+from itertools import groupby
 
 import pytest
 
@@ -8,7 +9,7 @@ import covey
 from tests.security.roster.helpers import mesh_of, remove, save
 from tests.simulation import simulated
 from tests.simulation.scenarios.test_named_sockets import NAME, End, either_end_binds
-from tests.simulation.scenarios.test_new_secret import collect
+from tests.simulation.scenarios.test_new_secret import collect, start
 
 pytestmark = pytest.mark.integration
 
@@ -151,7 +152,38 @@ async def test_the_last_words_of_a_removed_machine_are_discarded(world, tmp_path
     await asyncio.sleep(3)
     await members.remove_laptop(office)
     await asyncio.sleep(120)
-    assert [message.value for message in messages] == ["online"]
+    assert [(message.data, message.deleted) for message in messages] == [(b"online", False), (b"", True)]
+
+
+@pytest.mark.parametrize("delay", [5, 25, None], ids=["prompt", "late", "never"])
+@simulated
+async def test_a_new_secret_deletes_only_the_kept_status_of_a_machine_that_lacks_it(world, tmp_path, delay):
+    mesh, paths = await start(world, tmp_path, size=3)
+    keeper, display, heater = mesh.members
+    await keeper.enter(keeper.call(keeper.node.keeper, "plant/", tmp_path / "keeper.db"))
+    messages = []
+    display.run(collect(display.node, "plant/", messages))
+    for topic in ("plant/status", "plant/valve"):
+        await heater.run(heater.node.last_words(topic, b"offline"))
+    await heater.run(heater.node.publish("plant/status", b"online", keep=True))
+    await heater.run(heater.node.retain("plant/valve", b"open"))
+    await asyncio.sleep(3)
+    secret = covey.Secret.generate()
+    for path in paths[:2]:
+        secret.save(path, overwrite=True)
+    if delay is not None:
+        await asyncio.sleep(delay)
+        secret.save(paths[2], overwrite=True)
+    await asyncio.sleep(60)
+
+    def shown(topic):
+        """Leave out repetitions: the keeper serves a value again when its publisher is gone."""
+        return [data for data, _ in groupby(message.data for message in messages if message.topic == topic)]
+
+    statuses = {5: [b"online"], 25: [b"online", b"", b"online"], None: [b"online", b""]}
+    assert (shown("plant/status"), shown("plant/valve")) == (statuses[delay], [b"open"])
+    found = await display.run(display.node.get("plant/"))
+    assert [message.data for message in found] == ([b"open"] if delay is None else [b"online", b"open"])
 
 
 @pytest.mark.promise("removal")
