@@ -1,7 +1,9 @@
 """Remembers in the state folder which topics have a retained value, so that a new program expects its holder.
 
 The file has a line for each change, and the last line of a topic counts (`docs/internals/wire/key-files.md`). Programs
-append, so they need no lock. A file that cannot be used is ignored, and each program then knows only its own reads.
+append, so they need no lock, and each reads only what is new. A pattern is stored like a topic, under `pattern_entry`.
+
+A file that cannot be used is ignored, and each program then knows only its own reads.
 """
 
 import os
@@ -11,7 +13,7 @@ from collections import deque
 from contextlib import suppress
 from hashlib import blake2b
 from math import inf
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 from covey.errors import KeyFileError
 from covey.security.key_file import write_key_file
@@ -22,18 +24,22 @@ from covey.system.threads import to_thread
 from covey.util.bounded import BoundedTable
 from covey.util.native import native, start_thread
 
+from ..pattern import TopicPattern
 from .state import RETURN_TIME
 
 KEEPER: Final = "keeper"
 """The holder of a value that was written with `Node.retain`."""
 _MAX_TOPICS = 1000
 """One node adds no more topics than this, so that a bulk import does not evict those of other programs."""
+_MAX_EMPTY_PATTERNS = 100
 _MAX_BYTES = 500_000
 _MAX_ENTRIES = 5000
 """A file beyond `_MAX_BYTES` is replaced by its newest `_MAX_ENTRIES` entries."""
 _RELOAD_INTERVAL = 10.0
 """Seconds after which the file is read again, because other programs add to it."""
-_LINE = re.compile(r"([0-9a-f]{16}) ([a-z0-9-]{1,32})(?: ([0-9]{1,12}))?\n")
+_TAIL_SIZE = 1024
+"""So many bytes are read a second time, to find out whether the file has been replaced."""
+_LINE = re.compile(r"([0-9a-f]{16}) ([a-z0-9-]{1,32})(?: ([0-9]{1,12}))?\r?\n")
 
 
 class _Entry(NamedTuple):
@@ -42,7 +48,21 @@ class _Entry(NamedTuple):
     """The machine's uptime at the first read that has missed the holder. The system clock often jumps at a boot."""
 
 
+class _Content(NamedTuple):
+    """The entries in the file's first `size` bytes, which end with `tail`. Threads share it, so it never changes."""
+
+    entries: dict[str, _Entry]
+    size: int = 0
+    tail: bytes = b""
+
+
 _NO_VALUE = _Entry("-")
+_EMPTY = _Content({})
+
+
+def pattern_entry(pattern: str) -> str:
+    """Return the name under which a pattern is remembered. A zero byte tells it from the topic with the same text."""
+    return f"{pattern}\0"
 
 
 class RetainedTopics:
@@ -60,11 +80,13 @@ class RetainedTopics:
         self.path = "" if mesh is None else state_path("retained-topics")
         self.is_loaded = not self.path
         self._mesh = mesh
-        self._loaded: dict[str, _Entry] = {}
+        self._content = _EMPTY
         self._reload_at = -inf if self.path else inf
         self._noted: BoundedTable[str, _Entry] = BoundedTable(2 * _MAX_TOPICS)
         """By topic, what this node has last recorded. A program that polls thus writes only changes."""
         self._added = 0
+        self._empty_patterns: BoundedTable[str, TopicPattern] = BoundedTable(_MAX_EMPTY_PATTERNS)
+        """By entry, the patterns that this node has read without finding a retained value."""
         self._pending: deque[tuple[str, _Entry]] = deque()
         self._writing = native("_thread", "allocate_lock")()
 
@@ -77,7 +99,7 @@ class RetainedTopics:
         """Read the file. Cancel: the reading goes on in the background."""
 
         def read() -> None:
-            self._loaded = self._read()
+            self._read()
             self.is_loaded = True
 
         await to_thread(read)
@@ -85,7 +107,7 @@ class RetainedTopics:
 
     def recall(self, topic: str, period: float) -> tuple[str, float] | None:
         """Return a topic's holder, and the seconds for which it is still expected. The first call begins `period`."""
-        entry = self._noted.get(topic) or self._loaded.get(self._key(topic), _NO_VALUE)
+        entry = self._noted.get(topic) or self._content.entries.get(self._key(topic), _NO_VALUE)
         if entry == _NO_VALUE:
             return None
         now = int(boot_time())
@@ -103,6 +125,19 @@ class RetainedTopics:
         self._added += topic not in self._noted
         if topic in self._noted or self._added <= _MAX_TOPICS:
             self._record(topic, _Entry(holder))
+
+    def note_written(self, topic: str) -> None:
+        """Record that this node has retained a value, which its earlier reads of a pattern would now find too."""
+        self.note(topic, KEEPER)
+        encoded = topic.encode()
+        for entry in [entry for entry, pattern in self._empty_patterns.items() if pattern.matches(encoded)]:
+            del self._empty_patterns[entry]
+            self.note(entry, KEEPER)
+
+    def forget_pattern(self, entry: str, pattern: TopicPattern) -> None:
+        """Record that a pattern has no retained value, until this node writes one."""
+        self._empty_patterns[entry] = pattern
+        self.forget(entry)
 
     def forget(self, topic: str) -> None:
         """Record in the background that a topic has no retained value."""
@@ -125,15 +160,12 @@ class RetainedTopics:
     # -- in other threads
 
     def _read(self) -> dict[str, _Entry]:
-        entries: dict[str, _Entry] = {}
-        if not os.path.isfile(self.path):
-            return entries
-        with suppress(OSError), open(self.path, encoding="latin-1") as file:
-            for key, holder, missed_at in _LINE.findall(file.read(2 * _MAX_BYTES)):
-                entries.pop(key, None)  # The newest entries must come last.
-                if holder != _NO_VALUE.holder:
-                    entries[key] = _Entry(holder, int(missed_at) if missed_at else None)
-        return entries
+        content = _EMPTY
+        if os.path.isfile(self.path):
+            with suppress(OSError), open(self.path, "rb") as file:
+                content = _read_on(file, self._content)
+        self._content = content
+        return content.entries
 
     def _write_pending(self) -> None:
         while True:
@@ -159,6 +191,21 @@ class RetainedTopics:
             descriptor = place.open(os.O_WRONLY | os.O_APPEND | BINARY)
         with open(descriptor, "wb") as file:
             file.write(_lines(changes).encode())
+
+
+def _read_on(file: BinaryIO, known: _Content) -> _Content:
+    """Add the complete lines that follow what is known of a file. A file that has been replaced is read afresh."""
+    file.seek(known.size - len(known.tail))
+    if file.read(len(known.tail)) != known.tail:
+        return _read_on(file, _EMPTY)
+    data = file.read(2 * _MAX_BYTES)
+    lines = data[: data.rfind(b"\n") + 1]
+    entries = dict(known.entries)
+    for key, holder, missed_at in _LINE.findall(lines.decode("latin-1")):
+        entries.pop(key, None)  # The newest entries must come last.
+        if holder != _NO_VALUE.holder:
+            entries[key] = _Entry(holder, int(missed_at) if missed_at else None)
+    return _Content(entries, known.size + len(lines), (known.tail + lines)[-_TAIL_SIZE:])
 
 
 def _lines(entries: dict[str, _Entry]) -> str:

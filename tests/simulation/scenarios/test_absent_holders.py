@@ -5,11 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from covey import IncompleteResult
+from covey import IncompleteResult, OptionError
 from covey.mesh.headers import HEADER_BRIDGE
 from covey.mesh.topics.subscribing import retained_topics
 from covey.tools.commands import clear, get, pub
 from tests.simulation import simulated
+from tests.waiting import until
 
 from .test_silent_holders import read
 from .test_state import TOPIC, House
@@ -175,3 +176,78 @@ async def test_jobs_with_short_timeouts_notice_that_a_holder_has_lost_the_value(
         assert await hasty_read(first) == INCOMPLETE
     await first.exit()
     assert await hasty_read(await house.node("reader")) is None
+
+
+async def restarted(process):
+    await process.exit()
+    return await process.host.start_node("reader")
+
+
+@pytest.mark.parametrize("pattern", ["house/", "house", "*/*"])
+@pytest.mark.parametrize("history", ["read", "written after an empty read"])
+@simulated
+async def test_a_pattern_that_has_had_retained_values_is_not_empty_without_a_keeper(
+    world, tmp_path, pattern, history
+):
+    house = House(world, tmp_path)
+    keeper, reader = await house.keeper(), await house.node("reader")
+    if history == "read":
+        await house.command(pub, "21", "--retain")
+        assert await read(reader, "get", pattern) == [b"21"]
+    else:
+        assert await read(reader, "get", pattern) == []
+        await reader.run(reader.node.retain(TOPIC, b"21"))
+    await keeper.exit()
+    reader = await restarted(reader)
+    assert await read(reader, "get", pattern) == INCOMPLETE
+    assert await read(reader, "get", "garden/") == []
+    reading = asyncio.create_task(read(reader, "get", pattern))
+    await asyncio.sleep(2)
+    await house.keeper()
+    assert await reading == [b"21"]
+
+
+@pytest.mark.parametrize("end", ["cleared", "other value", "an hour"])
+@simulated
+async def test_a_pattern_does_without_a_retired_keeper(world, tmp_path, monkeypatch, end):
+    monkeypatch.setattr(retained_topics, "boot_time", lambda: 100)
+    house = House(world, tmp_path)
+    keeper, reader = await start(house, "keeper", b"21"), await house.node("reader")
+    assert await read(reader, "get", "house/") == [b"21"]
+    if end == "cleared":
+        await house.command(clear)
+        assert await read(reader, "get", "house/") == []
+    await keeper.exit()
+    reader = await restarted(reader)
+    if end == "other value":
+        await house.publish(await house.node("sensor"), b"18", keep=True)
+    elif end == "an hour":
+        assert await read(reader, "get", "house/") == INCOMPLETE
+        monkeypatch.setattr(retained_topics, "boot_time", lambda: 100_000)
+        reader = await restarted(reader)
+    assert await read(reader, "get", "house/") == ([b"18"] if end == "other value" else [])
+
+
+@simulated
+async def test_a_read_reports_a_cut_off_keeper_beyond_the_link(world, tmp_path):
+    reader = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    keeper = await world.host("keeper", world.link(routed=True)).start_node("keeper", seeds="seed")
+    await keeper.enter(keeper.call(keeper.node.keeper, "house/**", tmp_path / "keeper.db"))
+    await asyncio.sleep(5)
+    await keeper.run(keeper.node.whisper(keeper.node.peers()[0], b"connect"))
+    with world.cut(reader.host, keeper.host):
+        await until(lambda: not reader.node.peers(), interval=1)
+        assert await read(reader, "get", "house/") == INCOMPLETE
+
+
+@simulated
+async def test_a_topic_with_values_below_it_may_be_cleared_again(world, tmp_path):
+    house = House(world, tmp_path)
+    await start(house, "keeper", b"21")
+    writer = await house.node("writer")
+    await writer.run(writer.node.retain(f"{TOPIC}/below", b"1"))
+    for _ in range(2):
+        assert await writer.run(writer.node.clear(TOPIC)) == ["keeper"]
+    with pytest.raises(OptionError, match="values below it"):
+        await writer.run(writer.node.clear("house"))
+    assert await read(writer, "get", "house/") == [b"1"]

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -82,3 +83,20 @@ async def test_an_unusable_folder_is_ignored(tmp_path, monkeypatch):
     monkeypatch.setenv("COVEY_STATE_DIR", str(tmp_path / "file/below"))
     await note("a")
     assert await recall("a") is None
+
+
+async def test_a_program_parses_only_new_lines_until_the_file_is_replaced(uptime, monkeypatch):
+    path = await note(*map(str, range(100)))
+    topics = RetainedTopics(b"home")
+    await topics.load()
+    line = Mock(wraps=retained_topics._LINE)
+    monkeypatch.setattr(retained_topics, "_LINE", line)
+    for name in "abc":
+        topics.note(name, KEEPER)
+        await written(topics)
+    assert sum(call.args[0].count("\n") for call in line.findall.call_args_list) == 2
+    await asyncio.to_thread(path.unlink)
+    await note(*map(str, range(100, 300)))
+    await topics.load()
+    assert (topics.recall("0", 3600), topics.recall("100", 3600)) == (None, (KEEPER, 3600))
+    await written(topics)
