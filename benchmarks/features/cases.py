@@ -6,18 +6,20 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from statistics import mean
 
 from . import gateways, members, programs, sockets, storage
 from .processes import COVEY, Measure, Process, Row, Site, cpu_time, time_per_item
 
 MAX_PUBLISHERS = 10
+_POLLS = 3
 _LINE = "Jan  4 21:00:00 kitchen app[{}]: request served in 12 ms for /index.html\n"
 _SUBSCRIBING_TIME = 1.0
 """Seconds in which a subscriber's command starts. Neither covey's nor mosquitto's says when it has."""
 
 
-def reads(site: Site, publisher_count: int) -> list[Row]:
-    """A node without subscriptions reads one kept value again and again. All nodes count."""
+def reads(site: Site, publisher_count: int, pause: float = 0) -> list[Row]:
+    """A node without subscriptions reads one kept value again and again. All nodes count, but not in pauses."""
     count = site.count(1000 // publisher_count)
 
     def start(keeping: str, reading: str) -> Measure:
@@ -33,13 +35,21 @@ def reads(site: Site, publisher_count: int) -> list[Row]:
             reader.ask(1)  # The connections may have ended while the counterpart was measured.
             return time_per_item(reader, count, count, reader, *publishers)
 
-        return measure
+        def measure_after_pause() -> float:
+            time.sleep(0 if site.options.is_smoke else pause)
+            return time_per_item(reader, 1, 1, reader, *publishers)
+
+        def measure_polls() -> float:
+            return mean(measure_after_pause() for _ in range(_POLLS))
+
+        return measure_polls if pause else measure
 
     ours = start(programs.KEEPING, programs.READING)
     theirs = start(programs.ZENOH_KEEPING, programs.ZENOH_READING)
     site.settle()
     among = "one publisher" if publisher_count == 1 else f"{publisher_count} publishers"
-    return [Row(f"`current` in a loop, with {among}", ours, "zenoh", theirs)]
+    pace = f"every {pause:g} s" if pause else "in a loop"
+    return [Row(f"`current` {pace}, with {among}", ours, "zenoh", theirs)]
 
 
 def bursts(site: Site, subscriber_count: int) -> list[Row]:
@@ -136,6 +146,7 @@ def history(site: Site, topic_count: int) -> list[Row]:
 CASES: dict[str, Callable[[Site], list[Row]]] = {
     "reads-1": partial(reads, publisher_count=1),
     "reads-10": partial(reads, publisher_count=MAX_PUBLISHERS),
+    "polls": partial(reads, publisher_count=5, pause=5),
     "bursts-5": partial(bursts, subscriber_count=5),
     "bursts-50": partial(bursts, subscriber_count=50),
     "jobs": jobs,

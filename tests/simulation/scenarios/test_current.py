@@ -90,6 +90,23 @@ async def test_repeated_reads_share_their_connections_which_end_soon_after_the_l
     assert await current(reader) == 9
 
 
+@pytest.mark.parametrize("pause", [5, 60])
+@simulated
+async def test_a_node_that_polls_keeps_its_connections_until_it_stops_polling(world, tmp_path, pause):
+    house = House(world, tmp_path)
+    writer, reader = await house.node("writer"), await house.node("reader")
+    await house.publish(writer, 0, keep=True)
+    await asyncio.sleep(10)
+    unused, seen = set(reader.host.connections), []
+    for _ in range(4):
+        assert await current(reader) == 0
+        seen.append(set(reader.host.connections))
+        await asyncio.sleep(pause)
+    assert seen[1] == seen[2] == seen[3] != unused
+    await asyncio.sleep(70)
+    assert set(reader.host.connections) == unused
+
+
 @pytest.mark.parametrize("end", ["exit", "kill"])
 @simulated
 async def test_a_node_that_has_only_read_is_no_subscriber_and_misses_nothing(world, tmp_path, caplog, end):
