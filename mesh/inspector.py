@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from .node import Node
     from .peer import Peer
     from .roster.keeper import RosterKeeper
+    from .trust_mode import Trust
 
 _LAST_ARRIVALS = 0.3
 """Extra seconds for the services of a relayed member that entered at the last moment."""
@@ -141,6 +142,19 @@ class Inspector:
         """From now on, ask each peer for its program and its machine, which then appear among its headers."""
         self._runtime.connections.membership.programs.start_asking()
 
+    def details_of(self, uuid: UUID) -> str | None:
+        """Return the encoded details of a node's machine and ports; None if the node is unknown."""
+        return self._members.details_of(uuid) if uuid in self._members.known() else None
+
+    def has_stand_in(self, uuid: UUID) -> bool:
+        """Return whether a peer can answer this node's roll calls while its event loop is blocked."""
+        announcer = self._runtime.connections.announcer
+        return announcer.roll_calls is not None and bool(announcer.link_of(uuid))
+
+    def refused_by(self) -> Collection[str]:
+        """Return the endpoints of the nodes that refuse this node's key."""
+        return self._runtime.enforcer.refused_by()
+
     def other_hubs(self) -> frozenset[UUID]:
         """Return the other nodes that have answered as hubs."""
         relays = self._runtime.connections.relays
@@ -164,6 +178,11 @@ class Inspector:
     def roster(self) -> RosterKeeper | None:
         """Follows the list of members; None unless the node's secret comes from a file."""
         return self._runtime.enforcer.roster
+
+    @property
+    def trust(self) -> Trust | None:
+        """The security mode; None in an open mesh."""
+        return self._node._config.trust
 
     def own_machine(self) -> OwnMachine:
         """Return the name, the addresses and the maintenance of this machine, which are followed from first use."""

@@ -1,6 +1,7 @@
-"""A node's events as an agent reports them, with changes of health and maintenance under those names.
+"""A node's events as an agent reports them, with changes of health, maintenance and membership under those names.
 
-A port's state is part of its service's name, so a change of it arrives as `Withdrew` and `Offered`.
+A port's state is part of its service's name, so a change of it arrives as `Withdrew` and `Offered`. A removal
+replaces the secret, so it arrives as an `Exited` of every peer.
 """
 
 import asyncio
@@ -11,11 +12,13 @@ from uuid import UUID
 
 from covey.mesh.catalog import wire
 from covey.mesh.events import AnyEvent, Entered, Event, Exited, Offered, Restated, Withdrew
+from covey.mesh.inspector import Inspector
 from covey.mesh.node import Node
 from covey.mesh.peer import Peer
 from covey.util.unexpected import run_until_one_ends
 from covey.util.values import Value
 
+from .removals import Removals
 from .reports import event_fields, event_line, identity_fields, note_line
 
 
@@ -27,6 +30,8 @@ class LogEntry(Value):
     """Empty if the next entry says it all, or if the event concerns an internal service."""
     event: Event | None = None
     """None for the beginning and the end of maintenance."""
+    is_deliberate: bool = False
+    """Whether the event is an exit that a removal has caused, and so no failure."""
 
 
 class EventLog:
@@ -34,11 +39,15 @@ class EventLog:
 
     Args:
         report: called with each entry.
+        removals: what is known of removals, if the caller needs that too.
     """
 
-    def __init__(self, node: Node, report: Callable[[LogEntry], Awaitable[None]]) -> None:
+    def __init__(
+        self, node: Node, report: Callable[[LogEntry], Awaitable[None]], removals: Removals | None = None
+    ) -> None:
         self._node = node
-        self._members = node._running.members
+        self._inspector = Inspector(node)
+        self._removals = removals or Removals(node)
         self._report = report
         self._changing: set[tuple[UUID, str]] = set()
         """The ports that were withdrawn only to be offered with another state."""
@@ -62,6 +71,8 @@ class EventLog:
 
     async def _follow_events(self) -> None:
         async for event in self._node.events():
+            if isinstance(event, Entered):
+                self._removals.note_entry(event.peer)
             await self._report(self._entry(event, time.time()))
             if isinstance(event, Entered):
                 await self._report_maintenance(event.peer)
@@ -73,8 +84,8 @@ class EventLog:
             await self._report_maintenance(await self._restated.get())
 
     def _details(self, peer: Peer) -> wire.Details | None:
-        is_known = peer.uuid in self._members.known()
-        return wire.decode_details(self._members.details_of(peer.uuid)) if is_known else None
+        encoded = self._inspector.details_of(peer.uuid)
+        return None if encoded is None else wire.decode_details(encoded)
 
     async def _report_maintenance(self, peer: Peer) -> None:
         """Report that a peer's maintenance has begun or ended, if it has."""
@@ -90,7 +101,28 @@ class EventLog:
         fields = {"event": "maintenance", **identity_fields(peer), "reason": reason, "time": round(now, 6)}
         await self._report(LogEntry(fields, note_line("maintenance", f"{peer.name} {text}", now)))
 
+    def _removal_entry(self, event: Exited, now: float) -> LogEntry | None:
+        """Return the entry for an exit that a removal has caused; None for any other exit."""
+        peer = event.peer
+        if event.reason == "goodbye":
+            return None
+        if self._removals.own_advice():
+            change = "detached"
+            why = "the mesh excludes this machine"
+        elif self._removals.is_removed(peer, event.reason):
+            change = "removed"
+            why = f"{self._removals.member_name(peer)} was removed from the mesh"
+        elif event.reason == "new secret" and self._removals.is_staying(peer):
+            change = "rejoins"
+            why = "it stays a member"
+        else:
+            return None
+        fields = event_fields(event, now) | {"change": change, "explanation": why}
+        return LogEntry(fields, note_line(change, f"{peer.name} ({why})", now), event, is_deliberate=True)
+
     def _entry(self, event: Event, now: float) -> LogEntry:
+        if isinstance(event, Exited) and (entry := self._removal_entry(event, now)):
+            return entry
         fields = event_fields(event, now)
         usual = LogEntry(fields, event_line(event, now), event)
         if not isinstance(event, Offered | Withdrew):

@@ -181,7 +181,7 @@ async def report_live(node: Node, machine: Machine) -> None:
     async def report(entry: LogEntry) -> None:
         if entry.line:
             view.note(entry.line)
-        if entry.event is not None:
+        if entry.event is not None and not entry.is_deliberate:
             view.handle_event(entry.event, time.time())
         changed.set()
 

@@ -14,6 +14,7 @@ from covey.mesh.peer import Liveness
 from covey.tools.nodes import address_of, stated_machine
 from covey.version import __version__
 
+from .crash_loops import CrashLoops, Failures
 from .lost_nodes import Loss
 
 COUNTERS = {
@@ -50,9 +51,13 @@ class Status(Protocol):
 
     dns_counters: Mapping[str, int]
     failures: int
+    crash_loops: CrashLoops
 
     def lost(self) -> list[Loss]:
         """Return the peers that were lost recently."""
+
+    def instances(self) -> list[Instance]:
+        """Return the offered ports."""
 
 
 class _NodeCollector(Collector):
@@ -87,7 +92,8 @@ class _NodeCollector(Collector):
         meaning = "Peers whose programs have died of an exception."
         yield CounterMetricFamily("covey_peer_failures", meaning, value=self._status.failures)
         yield _lost_peers(self._status.lost())
-        yield from _ports(node.instances())
+        yield _crash_loops(self._status.crash_loops.current())
+        yield from _ports(self._status.instances())
         meaning = "Subscribers that receive this node's topics by multicast."
         yield GaugeMetricFamily("covey_multicast_subscribers", meaning, value=counters.multicast_subscribers)
         for name, meaning in COUNTERS.items():
@@ -112,6 +118,19 @@ def _lost_peers(losses: Iterable[Loss]) -> Metric:
     for labels, count in series.items():
         lost.add_metric(labels, count)
     return lost
+
+
+def _crash_loops(loops: Iterable[Failures]) -> Metric:
+    meaning = (
+        "Failures of each program that has failed three times within ten minutes, until ten pass without one."
+    )
+    metric = GaugeMetricFamily("covey_crash_loop_failures", meaning, labels=("name", "machine"))
+    series: Counter[tuple[str, str]] = Counter()
+    for loop in loops:
+        series[loop.name, stated_machine(loop.peer) or address_of(loop.peer)] += loop.count
+    for labels, count in series.items():
+        metric.add_metric(labels, count)
+    return metric
 
 
 def _ports(instances: Iterable[Instance]) -> Iterator[Metric]:

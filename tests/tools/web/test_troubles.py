@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.lan.doctor import COVEY
+from tests.security.roster.helpers import mesh_of, save
 from tests.tools.web.browser import Browser, running_chromium
 from tests.tools.web.test_page import TOO_WIDE, shows, text
 
@@ -89,9 +90,9 @@ async def copy(reader, writer):
 
 
 @asynccontextmanager
-async def agent_on(host):
+async def agent_on(host, env=None):
     """Run an agent with a page on a host, and yield it with a URL that leads there from the test's own loopback."""
-    agent = await host.start([*COVEY, "agent", "--name", "agent", "--http", "8670"])
+    agent = await host.start([*COVEY, "agent", "--name", "agent", "--http", "8670"], env=env)
     await agent.read_until("started")
     tunnels = []
 
@@ -223,6 +224,8 @@ async def test_the_headline_names_the_machine_that_has_lost_its_link(lan, browse
         assert await page.run(TROUBLES) == []
         assert await page.run(TOO_WIDE) == []
         await keep_picture(page, "cut-off")
+        await page.run("location.hash = 'events'")
+        await shows(page, "tbody", "the agent is cut off")
         await page.run("location.hash = 'interfaces'")
         await shows(page, "tbody", "has no link")
         first.heal()
@@ -238,3 +241,51 @@ async def test_a_publisher_that_blocks_has_one_steady_state(lan, browser):
         for _ in range(16):
             await asyncio.sleep(0.5)
             assert "blocks for seconds" in await text(page, "#troubles")
+
+
+async def test_a_crash_loop_stays_marked_while_its_program_runs(lan, browser):
+    first, second = lan(2).hosts
+    async with agent_on(first) as (agent, url):
+        for _ in range(3):
+            await (await start(second, "pump")).write("the valve is stuck\n")
+            await agent.read_until("failed")
+        page = await browser.open(url)
+        await shows(page, "#troubles", "failed 3 times")
+        await page.run("document.querySelector('.trouble').click()")
+        await shows(page, "#detail", "only while a page is open")
+        await start(second, "pump")
+        await shows(page, "#detail", "running, but failed 3 times")
+        await shows(page, "#verdict", "1 of 2 nodes are healthy")
+        await keep_picture(page, "crash-loop")
+        metrics = await page.run("fetch('metrics').then((answer) => answer.text())")
+        assert f'covey_crash_loop_failures{{machine="{second.name}",name="pump"}} 3.0' in metrics
+        assert page.errors == []
+
+
+async def test_a_removal_raises_no_alarm_and_the_removed_machine_says_how_to_return(lan, browser, tmp_path):
+    names = "office", "cellar"
+    office, cellar = lan(names).hosts
+    homes = {
+        name: {"COVEY_SYSTEM_DIR": str(tmp_path / name), "XDG_CONFIG_HOME": str(tmp_path)} for name in names
+    }
+    for name, listing in zip(names, mesh_of(*names), strict=True):
+        (tmp_path / name).mkdir()
+        await asyncio.to_thread(save, listing, tmp_path / name / "covey")
+    async with (
+        agent_on(office, homes["office"]) as (agent, office_url),
+        agent_on(cellar, homes["cellar"]) as (_, cellar_url),
+    ):
+        staying = await browser.open(office_url)
+        await shows(staying, "#verdict", "All 2 nodes are healthy")
+        await office.run([*COVEY, "remove", "cellar", "--yes"], env=homes["office"])
+        assert "cellar was removed" in await agent.read_until("removed")
+        await shows(staying, "#note", "cellar was removed")
+        assert await staying.run(TROUBLES) == []
+        assert await staying.run("document.querySelector('#light.silent')") is None
+        await keep_picture(staying, "removed-other")
+        removed = await browser.open(cellar_url, 390, 800)
+        await shows(removed, "#verdict", "This machine was removed")
+        await shows(removed, "#note", "sudo covey join CODE --system")
+        assert await removed.run(TROUBLES) == []
+        await keep_picture(removed, "removed-self")
+        assert staying.errors == removed.errors == []

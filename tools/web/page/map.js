@@ -42,7 +42,7 @@ export class MeshMap {
     const mark = (look) => make("span", { className: `mark ${look}` });
     return make("div", { className: "scale", ariaHidden: "true" },
       mark("idle wide"), make("span", { className: "wide" }, "quiet"), mark("wide"), make("span", { className: "wide" }, "busy"),
-      mark("slow"), "slow", mark("silent"), "silent", mark("refused"), "refused", make("i"), this.scaleLabel);
+      mark("slow"), "slow", mark("silent"), "silent", mark("gone"), "gone or failing", mark("refused"), "refused", make("i"), this.scaleLabel);
   }
 
   close() { this.watcher.disconnect(); }
