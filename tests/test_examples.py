@@ -76,6 +76,17 @@ async def test_the_broker_in_the_help_of_router_runs(tmp_path: Path) -> None:
     await asyncio.wait([serving])
 
 
+@pytest.mark.slow
+async def test_the_test_of_the_thermostat_passes() -> None:
+    options = ["-q", "-p", "no:cacheprovider", str(EXAMPLES / "test_thermostat.py")]
+    program = await Program.start([], [sys.executable, "-m", "pytest", *options], environment())
+    try:
+        done = await program.finish(180)
+    finally:
+        await program.close()
+    assert "1 passed" in done.output, done.output + done.errors
+
+
 def test_the_page_shows_the_master_of_the_work_queue() -> None:
     source = (EXAMPLES / "queue_master.py").read_text(encoding="utf-8")
     shown = source[source.index("async def distribute(") :].partition("\n\n\n")[0]

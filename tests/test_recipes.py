@@ -37,10 +37,10 @@ def test_the_page_links_to_every_recipe():
 
 
 def test_no_example_runs_when_it_is_imported():
-    imported_by_servers = {"fastapi_config.py", "flask_app.py"}
+    imported_by_others = {"fastapi_config.py", "flask_app.py", "test_thermostat.py"}
     guard = 'if __name__ == "__main__":'
     unguarded = {path.name for path in EXAMPLES.glob("*.py") if guard not in path.read_text(encoding="utf-8")}
-    assert unguarded == imported_by_servers
+    assert unguarded == imported_by_others
 
 
 @pytest.fixture

@@ -7,10 +7,13 @@ from contextlib import ExitStack
 import pytest
 
 import covey
+import covey.blocking
 from covey.endpoint import parse_tcp
 from covey.mesh.environment import isolation_port
 from covey.mesh.port_range import DEFAULT_PORTS
 from covey.testing import network
+from covey.transports.cuts import switch
+from tests.test_examples import programs_of
 
 PROGRAM = '''
 import subprocess, sys
@@ -49,6 +52,39 @@ def test_the_fixture_keeps_many_tests_apart(tmp_path, count):
     done = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     assert f"{count + 1} passed" in done.stdout, done.stdout
     assert "covey invite" not in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.newest_python
+def test_the_guides_test_of_a_pulled_cable_passes(covey_network):
+    (block,) = [block for block in programs_of("testing.md") if ".cut(" in block]
+    names = {"covey": covey.blocking}
+    exec(block, names)
+    names["test_the_screen_notices_a_lost_camera"](covey_network)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_misspelt_name_is_an_error_that_lists_the_nodes(covey_network, fails):
+    async with covey.Node("camera"):
+        with pytest.raises(LookupError, match=r"'camra'.*\['camera'\]"), covey_network.cut("camera", "camra"):
+            assert not fails
+
+
+def test_a_node_in_place_of_its_name_is_an_error(covey_network):
+    with pytest.raises(TypeError, match="names of nodes"), covey_network.cut(covey.Node("camera")):
+        pass
+
+
+async def test_without_shared_memory_only_a_cut_fails(monkeypatch):
+    def refuse(*arguments, **options):
+        raise PermissionError("the sandbox forbids it")
+
+    monkeypatch.setattr(switch, "SharedMemory", refuse)
+    with network() as own:
+        async with covey.Node("one") as one, covey.Node("two"):
+            await one.wait_for_peers(1, timeout=30)
+            with pytest.raises(OSError, match=r"shared memory.*sandbox"), own.cut("one"):
+                pass
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, ClassVar, Final
 
-from .switch import PortUse, Switch
+from .switch import FAMILIES, PortUse, Switch
 
 _SEND_BUFFER: Final = 1 << 20
 """The bytes that a connection accepts during a cut. Without a limit, it would also fill the receiver's buffer."""
@@ -43,16 +43,12 @@ class CuttableSocket(socket.socket):
 
     # -- the owners of ports
 
-    @property
-    def _has_ports(self) -> bool:
-        return self.family in (socket.AF_INET, socket.AF_INET6)
-
     def _record_port(self, use: PortUse) -> None:
-        if self._has_ports:
+        if self.family in FAMILIES:
             self.switch.set_owner(use, self.family, self.getsockname()[1], self.label)
 
     def _owner_of(self, use: PortUse, address: Any) -> int:
-        return self.switch.owner(use, self.family, address[1]) if self._has_ports else 0
+        return self.switch.owner(use, self.family, address[1]) if self.family in FAMILIES else 0
 
     def bind(self, address: Any) -> None:
         """Bind, and record a UDP port. The beacon port has no owner, because all nodes share it."""

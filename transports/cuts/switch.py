@@ -27,7 +27,7 @@ _MAX_CUTS: Final = 64
 _MAX_CUT_NAMES: Final = 256
 _MAX_NAMES: Final = 4096
 _PORTS: Final = 1 << 16
-_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
+FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 
 _LABEL: Final = Struct("I")
 _CUT: Final = Struct(f"{_MAX_CUT_NAMES}I")
@@ -39,7 +39,7 @@ _NAME: Final = Struct("I60s")
 _CUTS_AT: Final = _MAX_CUTS
 _NAMES_AT: Final = _CUTS_AT + _MAX_CUTS * _CUT.size
 _PORTS_AT: Final = _NAMES_AT + _MAX_NAMES * _NAME.size
-_SIZE: Final = _PORTS_AT + len(PortUse) * len(_FAMILIES) * _PORTS * _LABEL.size
+_SIZE: Final = _PORTS_AT + len(PortUse) * len(FAMILIES) * _PORTS * _LABEL.size
 
 
 def label_of(name: str) -> int:
@@ -48,17 +48,10 @@ def label_of(name: str) -> int:
 
 
 class Switch:
-    """One process's view of the state.
+    """One process's view of a network's state. Raises OSError if the shared memory cannot be created or opened."""
 
-    Args:
-        network: the test network's port and key.
-
-    Raises:
-        OSError: the shared memory cannot be created or opened.
-    """
-
-    def __init__(self, network: str, *, create: bool = False) -> None:
-        digest = sha256(b"switch" + network.encode()).hexdigest()
+    def __init__(self, port_and_key: str, *, create: bool = False) -> None:
+        digest = sha256(b"switch" + port_and_key.encode()).hexdigest()
         name = f"covey-{digest[:16]}"  # macOS allows 31 characters.
         self._shared = SharedMemory(name, create, _SIZE, track=False)
         self._memory = cast("memoryview", self._shared.buf)
@@ -96,16 +89,13 @@ class Switch:
         in_effect = bytes(self._memory[:_MAX_CUTS]).rstrip(b"\0")
         if not in_effect or not one or not other:
             return False
-        cuts = (self._labels_in(number) for number, is_set in enumerate(in_effect) if is_set)
+        offsets = (_CUTS_AT + number * _CUT.size for number, is_set in enumerate(in_effect) if is_set)
+        cuts = (_CUT.unpack_from(self._memory, offset) for offset in offsets)
         return any((one in labels) != (other in labels) for labels in cuts)
 
     @contextmanager
     def cut(self, names: Collection[str]) -> Iterator[None]:
-        """Separate the nodes with these names from all others. Only the process that created the state may call this.
-
-        Raises:
-            ValueError: there are too many names or cuts.
-        """
+        """Separate the nodes with these names from all others. Only the creator of the state may call this."""
         labels = [label_of(name) for name in names]
         with self._lock:
             number = bytes(self._memory[:_MAX_CUTS]).find(0)
@@ -120,12 +110,8 @@ class Switch:
         finally:
             self._memory[number] = 0
 
-    def _labels_in(self, cut: int) -> tuple[int, ...]:
-        return _CUT.unpack_from(self._memory, _CUTS_AT + cut * _CUT.size)
-
     def _label_at(self, offset: int) -> int:
-        label: int = _LABEL.unpack_from(self._memory, offset)[0]
-        return label
+        return int(_LABEL.unpack_from(self._memory, offset)[0])
 
     def _write(self, offset: int, data: bytes) -> None:
         # `Struct.pack_into` would clear the bytes first, which another process could see.
@@ -133,5 +119,5 @@ class Switch:
 
 
 def _port_offset(use: PortUse, family: int, port: int) -> int:
-    table = use * len(_FAMILIES) + _FAMILIES.index(family)
+    table = use * len(FAMILIES) + FAMILIES.index(family)
     return _PORTS_AT + (table * _PORTS + port) * _LABEL.size

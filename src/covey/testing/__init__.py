@@ -13,7 +13,7 @@ For pytest, the fixture `covey_network` does the same for one test. It is availa
 import os
 import random
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import chain
 
@@ -30,12 +30,16 @@ _KEY_SIZE = 16
 class Network:
     """The network of one test. `network` yields it, and the fixture `covey_network` is one."""
 
-    def __init__(self, port: int, switch: Switch | OSError) -> None:
-        self._port = port
-        self._switch = switch
+    def __init__(self, port_and_key: str, cleanup: ExitStack) -> None:
+        self._switch: Switch | OSError
+        try:
+            self._switch = Switch(port_and_key, create=True)
+            cleanup.callback(self._switch.remove)
+        except OSError as error:  # In a sandbox without shared memory, only `cut` fails.
+            self._switch = error
 
     def __repr__(self) -> str:
-        return f"<covey.testing.Network on port {self._port}>"
+        return "<covey.testing.Network>"
 
     @contextmanager
     def cut(self, name: str, /, *others: str) -> Iterator[None]:
@@ -50,29 +54,18 @@ class Network:
             TypeError: a name is not a string.
         """
         names = name, *others
-        for each in names:
-            if not isinstance(each, str):
-                raise TypeError(f'cut takes the names of nodes, as in cut("arm", "camera"), not {each!r}')
+        if not all(isinstance(each, str) for each in names):
+            raise TypeError('cut takes the names of nodes, as in cut("arm", "camera")')
         if isinstance(self._switch, OSError):
             raise OSError(f"cut needs shared memory, which is not available: {self._switch}")
         with self._switch.cut(names):
             try:
                 yield
-            except Exception:
-                # A misspelt name is the likely reason why the test has failed.
-                _check_names(self._switch, names)
-                raise
-            _check_names(self._switch, names)
-
-
-def _check_names(switch: Switch, names: Iterable[str]) -> None:
-    known = switch.names()
-    for name in names:
-        if label_of(name) not in known:
-            listed = ", ".join(sorted(map(repr, known.values()))) or "none"
-            raise LookupError(
-                f"cannot cut {name!r}: no node has had that name. This network's nodes: {listed}"
-            )
+            finally:  # If the block has failed, a misspelt name is the likely reason.
+                known = self._switch.names()
+                if unknown := [each for each in names if label_of(each) not in known]:
+                    listed = sorted(known.values())
+                    raise LookupError(f"no node named {unknown[0]!r} has run in this test, only {listed}")
 
 
 @contextmanager
@@ -83,34 +76,20 @@ def network() -> Iterator[Network]:
     within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh. Tests that run
     in parallel get different ports. Nodes without credentials or a membership share a temporary secret.
     """
-    with _reserved_port() as port:
+    with _reserved_port() as port, ExitStack() as cleanup:
         previous = os.environ.get(TEST_PORT)
         # The key is in the same variable, so that a child process needs no other.
         value = f"{port}:{os.urandom(_KEY_SIZE).hex()}"
         os.environ[TEST_PORT] = value
         active_test_networks.append(value)
         try:
-            with _new_switch(value) as switch:
-                yield Network(port, switch)
+            yield Network(value, cleanup)
         finally:
             active_test_networks.remove(value)
             if previous is None:
                 os.environ.pop(TEST_PORT, None)
             else:
                 os.environ[TEST_PORT] = previous
-
-
-@contextmanager
-def _new_switch(network: str) -> Iterator[Switch | OSError]:
-    """Yield a network's switch, or the reason why it has none. A sandbox without shared memory only rules out cuts."""
-    with ExitStack() as stack:
-        switch: Switch | OSError
-        try:
-            switch = Switch(network, create=True)
-            stack.callback(switch.remove)
-        except OSError as error:
-            switch = error
-        yield switch
 
 
 @contextmanager

@@ -46,8 +46,9 @@ COMMANDS = (
         "tests/messaging/test_dgram.py tests/messaging/test_radio_dish.py tests/mesh/connections/test_prober.py "
         "tests/discovery/gossip/test_source.py",
         "tests/transports/multicast/test_links.py tests/messaging/test_multicast_sockets.py",
+        "tests/transports/cuts",
     ],
-    ids=["mesh", "blocking", "commands", "sockets", "multicast"],
+    ids=["mesh", "blocking", "commands", "sockets", "multicast", "cuts"],
 )
 def test_the_linux_tests_pass_on_emulated_macos(tests: str) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests.split()]
