@@ -62,13 +62,13 @@ def leaks(covey_network, monkeypatch):
 
 
 @pytest.fixture
-async def forgetful_timers(monkeypatch):
-    """Run timers in an empty context, as if the program had set them. No dial can then inherit its class by luck."""
+async def empty_contexts(monkeypatch):
+    """Run timers and readers as if the program had added them, so that no dial inherits its socket class by luck."""
     loop = asyncio.get_running_loop()
     call_at = loop.call_at
-    monkeypatch.setattr(
-        loop, "call_at", lambda *arguments, context=None: call_at(*arguments, context=Context())
-    )
+    add_reader = loop.add_reader
+    monkeypatch.setattr(loop, "call_at", lambda *given, context=None: call_at(*given, context=Context()))
+    monkeypatch.setattr(loop, "add_reader", lambda *given: Context().run(add_reader, *given))
 
 
 async def count(call):
@@ -77,7 +77,7 @@ async def count(call):
 
 
 async def test_no_path_of_a_node_keeper_broker_or_transfer_passes_a_cut(
-    covey_network, leaks, forgetful_timers, tmp_path
+    covey_network, leaks, empty_contexts, tmp_path
 ):
     async def use_every_path(text):
         await near.wait_for_service("echo", timeout=TIMEOUT)
@@ -130,14 +130,14 @@ async def test_no_path_of_a_node_keeper_broker_or_transfer_passes_a_cut(
         await push.connect("mesh://work")
         await use_every_path("before")
 
-        # A connection that breaks is dialled again from a timer.
         with covey_network.cut("far"):
             await push.send(b"during")
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(pull.recv(), 0.5)
-            for pipe in list(push._pipes):
+            for pipe in list(push._pipes):  # A broken connection is dialled again from a timer.
                 pipe.link.abort("the test has broken it")
-            await until(lambda: not near.peers() and not far.peers())
+            await until(lambda: leaks or not (near.peers() or far.peers()))
+            assert not leaks, leaks[0]
             await near.publish("kept/value", "during")
             await far_client.ack(b"mqtt/value", b"during")
             assert not near.peers()
