@@ -11,6 +11,7 @@ from contextvars import Context
 import pytest
 
 import covey
+from covey.discovery.sighting import Place
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
@@ -88,6 +89,11 @@ async def test_no_path_of_a_node_keeper_broker_or_transfer_passes_a_cut(
         await near.whisper("far", text.encode())
         await near.shout("all", text.encode())
         await near.find("web", count=1, timeout=TIMEOUT)
+        # Nodes of one machine rarely check each other's ports, so the test asks for that.
+        reports = []
+        mailbox = Place("127.0.0.1", far._running.ports.port, "", 0)
+        near._running.connections.check_port(mailbox, TIMEOUT, far.uuid, lambda *found: reports.append(found))
+        await until(lambda: reports)
 
         await near.wait_subscribed("kept/value", timeout=TIMEOUT)
         assert "far" in await near.retain("kept/value", text, timeout=TIMEOUT)
