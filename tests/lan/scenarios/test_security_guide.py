@@ -1,4 +1,4 @@
-"""Follows an authority's part of docs/membership.md, command by command."""
+"""Follows docs/authority.md, command by command."""
 
 import os
 import re
@@ -15,14 +15,14 @@ from tests.lan.program import Completed, Program
 
 pytestmark = pytest.mark.lan
 
-GUIDE = Path(__file__).parents[3] / "docs" / "membership.md"
+GUIDE = Path(__file__).parents[3] / "docs" / "authority.md"
 _LINE = re.compile(r"^(owner|kitchen|cellar)\$ (.+)$", re.M)
 TYPIST = Path(__file__).parents[1] / "programs" / "typist.py"
 _PASSPHRASE = ("Passphrase for", "correct horse")
 PROMPTS = {
     "authority new": ("New passphrase for", "correct horse", "Repeat for confirmation", "correct horse"),
     "join approve": ("Does the machine show the same words?", "y", *_PASSPHRASE),
-    "covey remove": (*_PASSPHRASE, "Remove cellar?", "y"),
+    "covey remove cellar": (*_PASSPHRASE, "Remove cellar?", "y"),
 }
 """The prompts that the owner sees, and the replies."""
 SETUP = """
@@ -111,7 +111,7 @@ class Story:
 
 
 async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tmp_path: Path) -> None:
-    joining, heading, removing = GUIDE.read_text().partition("## List and remove machines")
+    joining, heading, removing = GUIDE.read_text().partition("### Publish the revocation list")
     commands = _LINE.findall(f"{SETUP}{joining}{USE}{heading}{removing}cellar$ covey peers --mesh lab")
     assert [len(_LINE.findall(text)) for text in (joining, removing)] == [5, 3]
     network = lan(["owner", "kitchen", "cellar"])
@@ -160,3 +160,31 @@ def _words(text: str) -> str:
     found = re.search(r"^words +(.+)$", text, re.M)
     assert found is not None
     return found.group(1)
+
+
+async def test_the_guide_pairs_by_codes_and_removes(lan: LanFactory, tmp_path: Path) -> None:
+    commands = re.findall(r"^(office|robot)\$ (.+)$", GUIDE.read_text(), re.M)
+    create, invite_robot, join_robot, invite_office, join_office, sub, pub, members, remove = commands
+    story = Story(tmp_path, {host.name: host for host in lan(["office", "robot"]).hosts})
+    (tmp_path / "office" / "passphrase").touch(mode=0o600)
+    (tmp_path / "office" / "passphrase").write_text("correct horse\n")
+    unlock = "--passphrase-file passphrase"
+
+    async def succeed(name: str, command: str) -> str:
+        done = await story.run(name, command)
+        assert done.status == 0, (command, done.output, done.errors)
+        return done.output
+
+    await succeed(*create)
+    for invite, (name, join) in ((invite_robot, join_robot), (invite_office, join_office)):
+        inviting = await story.run(invite[0], f"{invite[1]} {unlock} --name {name} &")
+        code = (await inviting.readline()).split()[-1]
+        await succeed(name, join.replace("69-bacon-zenith", code))
+        assert await inviting.wait() == 0
+
+    subscriber = await story.run(sub[0], f"{sub[1]} &")
+    await succeed(pub[0], f"{pub[1]} --wait 60")
+    assert await subscriber.readline() == "temp/motor 41.5"
+    assert "robot" in await succeed(members[0], f"{members[1]} {unlock}")
+    await succeed(remove[0], f"{remove[1]} {unlock}")
+    assert (await story.run(*pub)).status == 1
