@@ -19,6 +19,7 @@ extensions = ["myst_parser", "sphinx.ext.autodoc"]
 root_doc = "index"
 html_theme = "furo"
 html_title = "covey"
+html_show_copyright = False
 nitpicky = True
 # `Peer` names both a node's peer and a socket type. Annotations mean the former, which Sphinx finds first.
 suppress_warnings = ["ref.python"]
@@ -30,6 +31,8 @@ autodoc_preserve_defaults = True
 maximum_signature_line_length = 100
 python_use_unqualified_type_names = True
 
+_LANGUAGES = {"py": "python", "html": "html", "service": "ini", "timer": "ini"}
+_EXAMPLE_LINK = re.compile(rf"\]\(((?:\.\./)+examples/[\w/@-]+\.({'|'.join(_LANGUAGES)}))\)")
 _EXTERNAL_PACKAGES = {*sys.stdlib_module_names, "msgspec", "numpy", "UUID"}
 
 # Signatures show these type variables, aliases and interfaces by name; the docstrings say what they accept.
@@ -46,12 +49,33 @@ def add_contents(app, name, source):
     if name != root_doc:
         return
     index = Path(app.srcdir, "README.md").read_text(encoding="utf-8")
-    source[0] += "\n.. toctree::\n\n   README\n"
+    source[0] += "\n.. toctree::\n   :hidden:\n\n   README\n"
     for section in index.split("\n## ")[1:]:
         caption = section.partition("\n")[0]
         pages = re.findall(r"\]\(([\w/-]+)\.\w+\)", section)
-        entries = "".join(f"   {page.replace('wire/README', 'wire/*')}\n" for page in pages)
-        source[0] += f"\n.. toctree::\n   :caption: {caption}\n   :glob:\n\n{entries}"
+        entries = "".join(f"   {page}\n" for page in pages)
+        source[0] += f"\n.. toctree::\n   :caption: {caption}\n   :hidden:\n\n{entries}"
+
+
+def fold_protocols(_app, name, source):
+    """Put the pages on protocols below their overview, so that they take one entry of the sidebar."""
+    if name == "internals/wire/README":
+        source[0] += "\n```{toctree}\n:glob:\n:hidden:\n\n*\n```\n"
+
+
+def show_examples(_app, name, source):
+    """Show each example below the section that first links to it, because the link alone would download the file."""
+    if name.startswith(("api/", "internals/")):
+        return
+    shown = set()
+    sections = re.split(r"(?m)^(?=## )", source[0])
+    for index, section in enumerate(sections):
+        for path, suffix in _EXAMPLE_LINK.findall(section):
+            if path not in shown:
+                shown.add(path)
+                options = f":caption: {path.lstrip('./')}\n:language: {_LANGUAGES[suffix]}"
+                sections[index] += f"\n```{{literalinclude}} {path}\n{options}\n```\n\n"
+    source[0] = "".join(sections)
 
 
 def convert_docstring(_app, what, _name, obj, _options, lines):
@@ -62,9 +86,10 @@ def convert_docstring(_app, what, _name, obj, _options, lines):
     lines[:] = GoogleDocstring("\n".join(lines), **context).lines()
 
 
-def hide_placeholder_defaults(_app, _what, _name, _object, _options, signature, return_annotation):
-    """Show the required fields of a `covey.util.values.Value` without their placeholder default."""
-    return signature and re.sub(r" ?= ?(Ellipsis|\.\.\.)", "", signature), return_annotation
+def hide_placeholders(_app, _what, _name, _object, _options, signature, return_annotation):
+    """Hide the placeholder defaults of a `Value`'s required fields, and arguments that exist only to be refused."""
+    placeholders = r" ?= ?(Ellipsis|\.\.\.)|, \*\*unknown: [\w.~]*Never"
+    return signature and re.sub(placeholders, "", signature), return_annotation
 
 
 def resolve_type(app, env, node, content):
@@ -92,6 +117,8 @@ def resolve_type(app, env, node, content):
 def setup(app):
     """Connect the handlers to Sphinx's events."""
     app.connect("source-read", add_contents)
+    app.connect("source-read", fold_protocols)
+    app.connect("source-read", show_examples)
     app.connect("autodoc-process-docstring", convert_docstring)
-    app.connect("autodoc-process-signature", hide_placeholder_defaults)
+    app.connect("autodoc-process-signature", hide_placeholders)
     app.connect("missing-reference", resolve_type)
