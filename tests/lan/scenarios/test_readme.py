@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.lan, pytest.mark.newest_python]
 ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 INVITE, JOIN, SUB, PUB, AGENT, PEERS, FIND = re.findall(r"^(kitchen|cellar)\$ (covey .*)$", README, re.M)
-DISPLAY, THERMOMETER, LISTENER = re.findall(r"```python\n(.*?)```", README, re.S)
+DISPLAY, THERMOMETER, CALLER, LISTENER = re.findall(r"```python\n(.*?)```", README, re.S)
 
 
 @pytest.mark.promise("private")
@@ -69,6 +69,14 @@ async def test_peers_and_find_show_the_agent_and_its_port(lan, tmp_path):
     assert found.output == f"{hosts['cellar'].address}:8080\n"
     listed = await (await command(*PEERS)).finish()
     assert listed.output.split()[0] == "cellar"
+
+
+async def test_the_caller_gets_the_commands_answer(lan):
+    (host,) = lan(hosts=1).hosts
+    (serve,) = re.findall(r"`covey (serve .*?)`", README)
+    await (await host.start([*covey_command(), *shlex.split(serve)])).readline()
+    called = await (await host.start([sys.executable, "-c", CALLER])).finish()
+    assert (called.status, called.output) == (0, "HELLO\n")
 
 
 async def test_the_socket_reads_the_examples_feed(lan):
