@@ -13,6 +13,7 @@ from uuid import UUID
 from covey.errors import ResourceError, ServiceError, TransferError
 from covey.system.interface_lookup import interface_addresses, is_wireless
 from covey.system.threads import in_thread
+from covey.util.cycles import cancel_and_release
 from covey.util.marks import asynchronous, built_in
 from covey.util.sizes import size_text
 from covey.util.unexpected import stop_task
@@ -137,10 +138,13 @@ class FileInbox:
     async def __aexit__(self, *_: object) -> None:
         """Stop receiving. The next `send_files` continues a transfer that this interrupts."""
         stack = self._stack
-        self._stack = None
-        self._has_changed.set()
-        if stack is not None:
-            await stack.aclose()
+        try:
+            if stack is not None:
+                await stack.aclose()
+        finally:
+            # The iteration ends only now, because an update that the inbox has waited for is an arrival too.
+            self._stack = None
+            self._has_changed.set()
 
     def __aiter__(self) -> Self:
         return self
@@ -211,7 +215,7 @@ class FileInbox:
         finally:
             if self._downloads.get(key) is download:
                 del self._downloads[key]
-            running.cancel()
+            cancel_and_release(running)
             closing = download.close()
             if download.verdict is None:
                 # A begun update ends without its sender, and the next transfer would only report `unchanged`.

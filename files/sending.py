@@ -20,6 +20,7 @@ from covey.system.threads import in_thread
 from covey.util.durations import check_duration
 from covey.util.logs import get_logger
 from covey.util.marks import asynchronous
+from covey.util.unexpected import run_until_one_ends
 
 from . import wire
 from .bandwidth import Bandwidth, checked_limit
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 _KEEP_INTERVAL: Final = 0.5
 """Seconds between two looks for new machines."""
+_DISCOVERY_TIME: Final = 3.0
 
 
 @asynchronous
@@ -161,6 +163,9 @@ class Sending:
         check_name(name)
         exclude = await in_thread(partial(self._exclusions.for_receivers, self._path, os.fsdecode(name)))
         self._offer = replace(self._offer, name=name, exclude=exclude)
+        if self._keeps:
+            # A machine that discovery finds only after a short hashing would count as late, and be served twice.
+            await run_until_one_ends(self._finder.add_unheard(self._roster), asyncio.sleep(_DISCOVERY_TIME))
         await self._send(on_result)
         for result in self._roster.absent():
             on_result(result)
@@ -207,11 +212,14 @@ class Sending:
             on_result(result)
 
     async def _keep(self, on_result: Callable[[SendResult], None]) -> NoReturn:
-        """Run a transfer whenever a machine is due. Each reads the source anew, and so never undoes a later send."""
+        """Run a transfer whenever a machine is due. Each reads the source anew."""
         follow_ups = FollowUps()
         while True:
             for uuid, machine in self._roster.machines.items():
-                follow_ups.note(uuid, time.monotonic(), has_failed=not machine.has_succeeded)
+                # A machine that joined after the hashing may have got an outdated list, so it is due again at once.
+                is_late = machine.has_succeeded and machine.found_at > 0
+                if not is_late:
+                    follow_ups.note(uuid, time.monotonic(), has_failed=not machine.has_succeeded)
             self._roster = await self._wait_for_due(follow_ups)
             try:
                 await self._send(on_result)

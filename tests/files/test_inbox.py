@@ -84,9 +84,11 @@ async def test_a_closing_inbox_completes_an_update_while_its_disk_makes_progress
         inbox.FileInbox, "_note_closing", lambda self, end, _: note_closing(self, end, stalled)
     )
     async with covey.Node("a") as node, covey.Node("head") as head:
-        async with covey.receive_files(node, tmp_path / "in"):
+        async with covey.receive_files(node, tmp_path / "in") as arrivals:
+            reading = asyncio.ensure_future(anext(arrivals))
             sending = asyncio.create_task(covey.send_files(head, source, force=True, wait=PATIENT))
             await until(has_begun.is_set)
+        assert (await reading).outcome == "updated"
         assert read_tree(tmp_path / "in/data") == new
         sending.cancel()
         await asyncio.wait([sending])

@@ -205,6 +205,26 @@ async def test_a_sender_that_stays_gives_each_later_machine_the_source_as_it_is_
     assert not (tmp_path / "other/data").exists()
 
 
+async def test_a_sender_that_stays_reads_the_source_again_for_a_machine_that_joined_its_transfer(
+    start, source, tmp_path, monkeypatch
+):
+    gate = Gate(monkeypatch, "slow")
+    await start("slow", "slow")
+    sending = asyncio.create_task(covey.send_files(await start("head"), source, wait=PATIENT, keep=True))
+    try:
+        await until(lambda: gate.is_reached)
+        write_tree(source, {"later": b"1"})
+        await start("late", "late")
+        await until((tmp_path / "late/data").exists)
+        gate.open()
+        await until((tmp_path / "late/data/later").exists)
+    finally:
+        gate.open()
+        sending.cancel()
+        await asyncio.wait([sending])
+    assert read_tree(tmp_path / "slow/data") == TREE
+
+
 @pytest.mark.parametrize("takes_parts", [True, False])
 async def test_everything_that_a_limited_sender_sends_is_counted(
     start, source, tmp_path, monkeypatch, takes_parts

@@ -38,14 +38,17 @@ class Inboxes:
 
         known_problem = ""
         while True:
+            inbox = receive_files(self._node, folder, inbox=name)
             try:
-                async with receive_files(self._node, folder, inbox=name) as inbox:
+                async with inbox:
                     known_problem = ""
                     await run_until_one_ends(_log_arrivals(name, inbox), self._wait_until_withdrawn(name))
             except CoveyError as error:
                 if str(error) != known_problem:
                     known_problem = str(error)
                     _log.warning("cannot open the inbox %r, and keeps trying: %s", name, error)
+            finally:
+                await _log_arrivals(name, inbox)  # A closing inbox completes the updates that have begun.
             await asyncio.sleep(_RETRY_INTERVAL)
 
     async def _wait_until_withdrawn(self, name: str) -> None:

@@ -48,19 +48,25 @@ def command(options: MeshOptions, folder: str, inbox: str, tags: tuple[str, ...]
     arrivals = receive_files(node, folder, inbox=inbox)
     place = os.path.abspath(folder)
 
+    async def print_arrivals() -> None:
+        async for arrival in arrivals:
+            if as_json:
+                write_json(msgspec.to_builtins(arrival))
+            else:
+                write_line(printable(arrival_text(arrival)))
+
     async def receive() -> int:
         async with node, AsyncExitStack() as stack:
             for group in groups:
                 await node.join(group)
+            stack.push_async_callback(
+                print_arrivals
+            )  # A closing inbox completes the updates that have begun.
             await stack.enter_async_context(arrivals)
             write_notice(f"waiting for files in {place}")
             if node.public_key is None:
                 write_notice("this mesh is open, so anybody on the network can write there")
-            async for arrival in arrivals:
-                if as_json:
-                    write_json(msgspec.to_builtins(arrival))
-                else:
-                    write_line(printable(arrival_text(arrival)))
+            await print_arrivals()
         return 0
 
     return run_daemon(receive)
