@@ -21,6 +21,7 @@ from covey.errors import (
     TransferError,
 )
 from covey.mesh.peer import Liveness
+from covey.util.cycles import cancel_and_release
 from covey.util.timers import wait_event
 from covey.util.unexpected import run_until_one_ends
 
@@ -179,7 +180,7 @@ class Download:
         finally:
             tasks = [*self._jobs.values(), *filter(None, [self._listening])]
             for task in tasks:
-                task.cancel()
+                cancel_and_release(task)
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _follow_orders(self, store: Store) -> None:
@@ -188,7 +189,7 @@ class Download:
                 self._silent_checks = 0
                 order = wire.decode(encoded, Order)
                 if order.cancel in self._jobs:
-                    self._jobs[order.cancel].cancel()
+                    cancel_and_release(self._jobs[order.cancel])
                 if order.start is not None:
                     self._start_job(store, order.start)
                 if order.listen is not None:
@@ -242,7 +243,7 @@ class Download:
 
     def _set_listening(self, *, is_wanted: bool) -> None:
         if self._listening is not None:
-            self._listening.cancel()
+            cancel_and_release(self._listening)
         self._listening = asyncio.create_task(self._listen(), name="the wave") if is_wanted else None
 
     async def _listen(self) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Final, Literal
 from uuid import UUID
 
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from covey.errors import CallFailed, InvalidValue, NoRoute, ProviderGone, ServiceError, TransferError
 from covey.mesh.internal import watch_delivery
+from covey.util.cycles import cancel_and_release
 from covey.util.marks import built_in
 from covey.util.timers import wait_event
 from covey.util.unexpected import run_until_one_ends
@@ -135,9 +137,8 @@ class Transfer:
         self._scheduler = Scheduler(self._node.uuid, self._source.manifest)
         # The messages of a wave are whole batches, which would exceed a low limit.
         may_multicast = not self._bandwidth.part_size
-        self._wave = Wave(
-            self._node, self._channels.wave, self._scheduler, self._read_for_wave, may_multicast=may_multicast
-        )
+        read = partial(_read_for_wave, self._source, self._worker, self._bandwidth)
+        self._wave = Wave(self._node, self._channels.wave, self._scheduler, read, may_multicast=may_multicast)
         self._encoded_manifest = await self._worker.run(self._source.manifest.encode)
         self._offer = replace(
             self._offer, manifest_size=len(self._encoded_manifest), origins=self._source.origins
@@ -182,7 +183,7 @@ class Transfer:
                     if not call.cancelled():
                         call.result()
                 elif machine is None or (machine.result is not None and machine.result.outcome == "failed"):
-                    call.cancel()
+                    cancel_and_release(call)
             for uuid, machine in roster.machines.items():
                 if machine.result is None and uuid in providers and uuid not in self._calls:
                     self._calls[uuid] = asyncio.create_task(
@@ -199,7 +200,7 @@ class Transfer:
 
     async def _end_calls(self) -> None:
         for call in self._calls.values():
-            call.cancel()
+            cancel_and_release(call)
         await asyncio.gather(*self._calls.values(), return_exceptions=True)
 
     async def _deliver(self, peer: Peer, machine: Machine) -> None:
@@ -305,7 +306,7 @@ class Transfer:
         for numbers in fetch.batches:
             try:
                 batch, _ = self._source.manifest.batch(numbers)
-                data = await self._read(batch)
+                data = await self._worker.run(self._source.read, batch)
             except TransferError as error:
                 raise ServiceError(error) from None
             except OSError as error:
@@ -313,13 +314,11 @@ class Transfer:
             async for part in self._bandwidth.paced(data, part_size):
                 yield part
 
-    async def _read_for_wave(self, numbers: Sequence[int]) -> bytes:
-        data = await self._read(numbers)
-        await self._bandwidth.take(len(data))
-        return data
 
-    async def _read(self, numbers: Sequence[int]) -> bytes:
-        return await self._worker.run(self._source.read, numbers)
+async def _read_for_wave(source: Source, worker: Worker, link: Bandwidth, numbers: Sequence[int]) -> bytes:
+    data = await worker.run(source.read, numbers)
+    await link.take(len(data))
+    return data
 
 
 def _trouble_of(report: Report) -> str:

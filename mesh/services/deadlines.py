@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from math import inf
 
+from covey.util.cycles import weakly
 from covey.util.timers import EarliestTimer
 
 _SCAN_PAUSE = 1e-6
@@ -16,7 +17,7 @@ class Deadlines[T]:
     def __init__(self, expire: Callable[[T], None]) -> None:
         self._expire = expire
         self._items: dict[T, float] = {}
-        self._timer = EarliestTimer(self._scan)
+        self._timer = EarliestTimer(weakly(self._scan))
         self._due = inf
         self._loop = asyncio.get_running_loop()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from weakref import proxy
 
 from aiohttp import WSMsgType, web
 
@@ -78,7 +79,7 @@ class _WebSocketTransport:
         self._socket = socket
         self._address = request.remote or ""
         self._transport = request.transport
-        self._connection = connection
+        self._connection: ClientConnection = proxy(connection)  # The connection refers to this object.
         self._queue: asyncio.Queue[bytes] = asyncio.Queue()
         self._queued_bytes = 0
         self._high_water = 0

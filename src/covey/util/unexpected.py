@@ -17,6 +17,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any
 
+from .cycles import cancel_and_release
 from .logs import get_logger
 
 _log = get_logger(__name__)
@@ -123,7 +124,7 @@ async def stop_task(task: asyncio.Task[Any]) -> None:
 
     Cancel: still waits, because the caller may go on to close what the task uses. A second cancellation ends the wait.
     """
-    task.cancel()
+    cancel_and_release(task)
     try:
         await asyncio.wait([task])
     except asyncio.CancelledError:
@@ -144,10 +145,13 @@ async def run_until_one_ends[T](*coroutines: Coroutine[Any, Any, T]) -> T:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
         for task in tasks:
-            task.cancel()
+            cancel_and_release(task)
         await asyncio.gather(*tasks, return_exceptions=True)
-    # This raises the error of any that has ended.
-    results = [task.result() for task in tasks if task in done]
+    try:
+        # This raises the error of any that has ended.
+        results = [task.result() for task in tasks if task in done]
+    finally:
+        del task, tasks, done  # The error's traceback has this frame, which would form a cycle with its task.
     return results[0]
 
 
