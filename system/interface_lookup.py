@@ -69,13 +69,18 @@ def zone_number(zone: str) -> int:
         raise
 
 
-def route_source(host: str) -> str | None:
-    """Return our source address towards a numeric one; None if there is no route or no free descriptor."""
+def route_source(host: str, *, on_link: bool = False) -> str | None:
+    """Return our source address towards a numeric one; None if there is no route or no free descriptor.
+
+    With `on_link`, a route through a gateway does not count.
+    """
     address, _, zone = host.partition("%")
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         socket.inet_pton(family, address)  # This fails for a name, which `connect` would resolve.
         with open_socket(family, socket.SOCK_DGRAM) as probe:
+            if on_link:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, 1)
             if family is socket.AF_INET:
                 probe.connect((address, _DISCARD_PORT))
                 return str(probe.getsockname()[0])
