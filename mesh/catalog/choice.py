@@ -33,6 +33,8 @@ class MeshRoute(Value):
     is_on_link: bool = False
     is_local: bool = False
     """Whether the node runs on this machine."""
+    link_local: str = ""
+    """The node's address with its zone, if the mesh reaches it on another machine by link-local IPv6."""
 
     def is_heard_at(self, host: str) -> bool:
         """Whether the node's packets arrive from `host`, so that this address needs no probe."""
@@ -44,6 +46,8 @@ class Choice(Value):
 
     addresses: tuple[str, ...] = ()
     reason: str = ""
+    link_local: tuple[str, ...] = ()
+    """Without `addresses`, the link-local IPv6 address at which the port answers. DNS and most tools cannot use it."""
 
 
 def choose(
@@ -91,17 +95,19 @@ def choose(
         return Choice(reason=CHECKING)
     if is_translated and not route.port:
         return Choice(reason=BEHIND_NAT)
-    return Choice(reason=_why_unreachable(passing))
+    return Choice(reason=_why_unreachable(passing, route, networks))
 
 
 def _is_same_family(host: str, other: str) -> bool:
     return (":" in host) == (":" in other)
 
 
-def _why_unreachable(hosts: Sequence[str]) -> str:
+def _why_unreachable(hosts: Sequence[str], route: MeshRoute, networks: Networks) -> str:
     if all(map(is_loopback, hosts)):
         return "its machine has no address yet"
-    return f"this machine cannot reach {' or '.join(hosts)}"
+    is_in_other_subnet = route.link_local and not any(map(networks.containing, hosts))
+    cause = ", which is in another subnet" if is_in_other_subnet else ""
+    return f"this machine cannot reach {' or '.join(hosts)}{cause}"
 
 
 def choose_given(host: str, details: Details, route: MeshRoute, answers: Verdict) -> Choice:
@@ -163,7 +169,7 @@ def _may_lead_elsewhere(host: str, details: Details, route: MeshRoute, networks:
         return True  # Here, the address leads to this machine.
     own = networks.containing(host)
     if own is None:
-        return ip_address(host).is_link_local
+        return ip_address(host).is_link_local and not route.link_local
     if not own.is_inner:
         return False
     # The address is in a container network of this machine. Every Docker host uses the same ranges, so the address is

@@ -3,6 +3,8 @@
 from collections.abc import Collection, Iterator
 from functools import lru_cache, partial
 
+from msgspec.structs import replace
+
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.security.trust.permissions import Action, Permissions
@@ -16,7 +18,7 @@ from . import wire
 from .choice import BEHIND_NAT, CHECKING, Choice, MeshRoute, choose, choose_given
 from .instance import Instance, State
 from .machine import Networks
-from .paths import Paths
+from .paths import Paths, Target
 
 _INTERNAL_GROUPS = ("$covey/", SEALED_GROUP_PREFIX)
 _MAX_PROBED_PORTS = 6 if CONNECTS_UNNOTICED else 2
@@ -39,7 +41,10 @@ def route_to(path: PeerPath, networks: Networks) -> MeshRoute:
             is_local = wire.is_loopback(seen) or networks.has(seen)
         else:
             is_local = bool(host) and is_local_address(host)
-        return MeshRoute(seen, port, is_heard=True, is_on_link=path.is_on_link, is_local=is_local)
+        link_local = host if host.startswith("fe80:") and not is_local else ""
+        return MeshRoute(
+            seen, port, is_heard=True, is_on_link=path.is_on_link, is_local=is_local, link_local=link_local
+        )
     # The node counts as heard if its datagrams come from its own address, as they do through a firewall that blocks
     # only connections. Behind NAT, they come from the router's address.
     return MeshRoute(seen, 0, is_heard=path.datagram_host == host, is_on_link=path.is_on_link)
@@ -156,6 +161,8 @@ class NodeEntries:
             used.update(addresses)
             if addresses and offered.port:
                 listed_at[key] = addresses[0]
+            if state == "hidden":
+                addresses = choice.link_local
 
             own_tags = list(filter(permissions.may_shout_to, offered.tags))
             all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else shared_tags
@@ -218,7 +225,7 @@ class NodeEntries:
             place = extra.at or offered.address or _ALL_HOSTS
             by_place.setdefault(place, []).append((offered, extra))
         places = {place: _hosts_at(place, hosts) for place in by_place}
-        probed = set[str]()
+        probed = set[Target]()
 
         def answers(host: str, *, is_given: bool) -> bool | None:
             probed.add(host)
@@ -232,13 +239,23 @@ class NodeEntries:
             was_in_use = host == self._heard_at and host in hosts
             return self._paths.answers(peer.uuid, host, mailbox_port, probed_ports, was_in_use=was_in_use)
 
+        def answers_on_link(offered: wire.OfferedPort) -> bool:
+            # Each port is probed, because the node has not checked it at this address.
+            if not (route.link_local and offered.is_up and offered.port) or offered.address:
+                return False
+            target = route.link_local, offered.port
+            probed.add(target)
+            return bool(self._paths.answers(peer.uuid, target, 0, [offered.port], was_in_use=False))
+
         for place, group in by_place.items():
             if isinstance(place, str) and place not in hosts:
                 choice = choose_given(place, details, route, partial(answers, is_given=True))
             else:
                 choice = choose(places[place], details, route, networks, partial(answers, is_given=False))
             for offered, extra in group:
-                yield offered, extra, places[place], choice
+                is_only_on_link = not choice.addresses and answers_on_link(offered)
+                link_local = (route.link_local,) if is_only_on_link else ()
+                yield offered, extra, places[place], replace(choice, link_local=link_local)
         self._paths.retain(peer.uuid, probed)
         self._heard_at = route.seen if route.is_heard else ""
 

@@ -35,13 +35,19 @@ class Instance(Value):
     node: UUID
     """The offering node."""
     addresses: tuple[str, ...] = ()
-    """All addresses of the instance that this machine can use, IPv4 and IPv6, beginning with `address`."""
+    """All addresses of the instance that this machine can use, IPv4 and IPv6, beginning with `address`. A hidden
+    instance has none, or the link-local IPv6 address at which its port answers, such as `fe80::1%eth0`."""
     reason: str = ""
     """Why the instance is in maintenance, down, hidden or lost."""
     machine_id: str = ""
     """An id that tells machines of the same name apart. It changes when the machine reboots."""
     timed_out: bool = False
     """Whether the port is down only because its checks take too long. It is then still used if none is up."""
+
+    @property
+    def properties(self) -> dict[str, str]:
+        """The tags of the form `KEY=VALUE`, as a dict. Of several with one key, the last in `tags` counts."""
+        return dict(tag.split("=", 1) for tag in self.tags if "=" in tag)
 
     def __str__(self) -> str:
         if not self.port:

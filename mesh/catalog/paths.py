@@ -43,6 +43,9 @@ otherwise make all nodes connect to addresses of its choice without a limit."""
 _MAX_BUDGETS = 4096
 """Maximum number of nodes whose probing budget is remembered, which bounds the memory."""
 
+Target = str | tuple[str, int]
+"""What a verdict is about: an address, or a single port at an address."""
+
 
 @dataclass(eq=False, slots=True)
 class _Path:
@@ -70,7 +73,7 @@ class Paths:
         self._tasks = tasks
         self._changed = changed
         self._loop = asyncio.get_running_loop()
-        self._paths: dict[UUID, dict[str, _Path]] = {}
+        self._paths: dict[UUID, dict[Target, _Path]] = {}
         self._fresh: dict[_Path, UUID] = {}
         self._budgets: BoundedTable[UUID, TokenBucket] = BoundedTable(_MAX_BUDGETS)
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
@@ -81,7 +84,7 @@ class Paths:
         return set(self._fresh.values())
 
     def answers(
-        self, node: UUID, host: str, mailbox: int, ports: Sequence[int], *, was_in_use: bool
+        self, node: UUID, host: Target, mailbox: int, ports: Sequence[int], *, was_in_use: bool
     ) -> bool | None:
         """Return whether an address answers, and keep probing it; None until the first probe has ended.
 
@@ -107,7 +110,7 @@ class Paths:
                 self._start(node, host, path)
         return path.verdict
 
-    def retain(self, node: UUID, hosts: Collection[str] = ()) -> None:
+    def retain(self, node: UUID, hosts: Collection[Target] = ()) -> None:
         """Stop probing all other addresses of a node."""
         paths = self._paths.get(node, {})
         for host in paths.keys() - hosts:
@@ -135,7 +138,7 @@ class Paths:
             self.retain(node)
         self._fresh.clear()
 
-    def _start(self, node: UUID, host: str, path: _Path) -> bool:
+    def _start(self, node: UUID, target: Target, path: _Path) -> bool:
         """Start a probe and return True; or leave it to `repeat`, if the node's budget is used up."""
         now = self._loop.time()
         budget = self._budgets.get(node) or TokenBucket(*_BUDGET)
@@ -143,6 +146,7 @@ class Paths:
         # If the budget is used up, the path stays due, and `repeat` tries again.
         path.due = min(path.due, now)
         if budget.take(now):
+            host = target if isinstance(target, str) else target[0]
             path.task = self._tasks.create_task(self._probe(node, host, path), name="a probe of an address")
         return path.task is not None
 

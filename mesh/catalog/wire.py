@@ -88,7 +88,9 @@ def encode(offered: OfferedPort) -> str:
     excess = len(" ".join((head, "down", *tags))) - MAX_STRING
     if excess > 0:
         raise OptionError(
-            "tags", f"an offer's name, port and tags share {MAX_STRING} bytes; these are {excess} too many"
+            "tags",
+            f"an offer's name, port and tags share {MAX_STRING} bytes; these are {excess} too many. "
+            "Give further tags to its node, with node.join(TAG) or an agent's --tag",
         )
     return " ".join((head, "up" if offered.is_up else "down", *tags))
 
