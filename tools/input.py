@@ -4,6 +4,7 @@ import asyncio
 import codecs
 import os
 import select
+import stat
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from io import RawIOBase
@@ -21,6 +22,14 @@ _UTF_16_BOMS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 _Batch = list[bytes] | Exception | None
 """Lines, or the error that has ended the input, or None at its end."""
+
+
+def is_pipe(stream: TextIO) -> bool:
+    """Return whether a stream is a pipe."""
+    try:
+        return stat.S_ISFIFO(os.fstat(stream.fileno()).st_mode)
+    except OSError, ValueError:
+        return False
 
 
 async def messages_from(data: str, stream: TextIO) -> AsyncIterator[bytes]:

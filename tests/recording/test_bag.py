@@ -1,3 +1,5 @@
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -7,6 +9,7 @@ from mcap.writer import Writer
 
 import covey
 from covey.errors import InvalidValue
+from covey.mesh.topics.storage import schema
 from tests.recording.messages import message, write
 
 BY_ROS = """rosbag2_bagfile_information:
@@ -108,6 +111,13 @@ def test_unsupported_formats_are_identified(begin: bytes, tmp_path: Path) -> Non
     (tmp_path / "run").write_bytes(begin + bytes(100))
     with pytest.raises(InvalidValue, match="convert` converts"):
         values(tmp_path / "run")
+
+
+def test_a_keepers_file_is_not_called_a_bag(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / "keeper.db")) as database:
+        database.execute(f"PRAGMA application_id = {schema._APPLICATION}")
+    with pytest.raises(InvalidValue, match="keeper's or broker's file"):
+        values(tmp_path / "keeper.db")
 
 
 def test_the_name_of_a_recording_does_not_matter(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from covey.tools.commands.pub import Receipt, publish_all, wait_for_subscribers
+from tests.tools.cli import run_covey
 from tests.tools.fakes import FakeNode, peer
 
 
@@ -85,3 +86,10 @@ def test_a_message_that_nobody_received_is_a_failure() -> None:
     receipt.note(2)
     receipt.note(0)
     assert not receipt.is_success
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("data", "is_advised"), [((), True), (("",), False)])
+def test_a_pipe_without_data_gets_advice(data: tuple[str, ...], is_advised: bool) -> None:
+    done = run_covey("pub", "t", *data, "--wait", "0", text="8\n")
+    assert ("give - as DATA" in done.stderr) == is_advised
