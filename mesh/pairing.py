@@ -84,7 +84,7 @@ def _join_step(secret_path: str, *, replaces: bool = False) -> str:
 
 def belongs_to_machine(secret_path: str) -> bool:
     """Whether a secret's file is that of a machine's membership, which only `sudo` with `--system` can change."""
-    return os.path.dirname(os.path.dirname(secret_path)) == os.path.abspath(system_store().path)
+    return os.path.dirname(os.path.dirname(secret_path)) == os.path.normpath(system_store().path)
 
 
 def seed_remedy(secret: Secret, mesh: str, seed: str) -> str:
