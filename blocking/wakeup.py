@@ -14,8 +14,10 @@ import signal
 import sys
 import threading
 from contextlib import suppress
+from time import monotonic
 from typing import Final
 
+from covey.system.signals import sigterm_times
 from covey.util.internals import handled_exception
 from covey.util.native import is_patched
 
@@ -27,8 +29,6 @@ _DELAYS: Final = (0.1, 0.4, 1.5)
 
 _pipe: tuple[int, int] | None = None
 """The reading and the writing end. They are never closed, because Python would write to a reused descriptor."""
-_received: set[int] = set()
-"""The numbers of the signals that this process has handled."""
 
 
 def watch_signals(loop: asyncio.AbstractEventLoop) -> None:
@@ -56,11 +56,6 @@ def watch_signals(loop: asyncio.AbstractEventLoop) -> None:
         loop.add_reader(reader, _read_signals, loop, reader)
 
 
-def was_terminated() -> bool:
-    """Return whether SIGTERM has arrived. Python does not tell exit hooks that its handler has called `sys.exit`."""
-    return signal.SIGTERM in _received
-
-
 def _replace_descriptor(expected: int, new: int) -> bool:
     """Set the wakeup descriptor unless another library has done so; return whether it is now `new`."""
     previous = signal.set_wakeup_fd(new, warn_on_full_buffer=False)
@@ -73,7 +68,8 @@ def _replace_descriptor(expected: int, new: int) -> bool:
 def _read_signals(loop: asyncio.AbstractEventLoop, reader: int) -> None:
     with suppress(BlockingIOError):
         numbers = os.read(reader, 4096)
-        _received.update(numbers)
+        if signal.SIGTERM in numbers:
+            sigterm_times.append(monotonic())
         if not _ENDING_SIGNALS.isdisjoint(numbers):
             loop.call_later(_DELAYS[0], _interrupt, loop, signals.notifications, _DELAYS[1:])
 
@@ -95,7 +91,7 @@ def _is_cleaning_up() -> bool:
 def _reset_after_fork() -> None:
     """Keep a child's signals from reaching its parent."""
     global _pipe
-    _received.clear()
+    sigterm_times.clear()
     if _pipe is not None:
         reader, writer = _pipe
         _pipe = None

@@ -59,8 +59,8 @@ class Interruptions:
         self._loop = asyncio.get_running_loop()
         self._counted_at = -inf
         self._wrappers: dict[int, _NotingHandler] = {}
-        self._limits: dict[asyncio.Timeout, int] = {}
-        """The blocks of `until`, each with the count that ends it."""
+        self._limits: set[asyncio.Timeout] = set()
+        """The running blocks of `until_next`."""
 
     def __enter__(self) -> Self:
         _listeners.add(self)
@@ -79,15 +79,15 @@ class Interruptions:
                     replace_python_handler(number, wrapper.handler)
 
     @asynccontextmanager
-    async def until(self, count: int) -> AsyncIterator[None]:
-        """Cancel the block once `count` signals have arrived, and continue after it."""
+    async def until_next(self) -> AsyncIterator[None]:
+        """Cancel the block at the next signal, and continue after it."""
         with suppress(TimeoutError):
-            async with timers.timeout(0 if self.count >= count else None) as limit:
-                self._limits[limit] = count
+            async with timers.timeout(None) as limit:
+                self._limits.add(limit)
                 try:
                     yield
                 finally:
-                    del self._limits[limit]
+                    self._limits.remove(limit)
 
     def _wrap(self, number: int) -> None:
         handler = signal.getsignal(number)
@@ -113,6 +113,6 @@ class Interruptions:
         self._counted_at = arrived_at
         self.count += 1
         self._on_signal()
-        for limit, count in self._limits.items():
-            if self.count >= count and not limit.expired():
+        for limit in self._limits:
+            if not limit.expired():
                 limit.reschedule(self._loop.time())

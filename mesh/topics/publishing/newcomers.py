@@ -60,6 +60,17 @@ class Newcomers:
         )
         return is_check_due and 2 * (recent.size + size) > recent.max_size
 
+    def are_expected(self, *, is_settling: bool) -> bool:
+        """Return whether recent `wait=True` messages may have subscribers that have yet to connect.
+
+        Args:
+            is_settling: whether the node may not know all its peers yet. That matters for a topic without a subscriber.
+        """
+        self._release_topics()
+        topics = self._socket.log.topics
+        is_unheard = any(name in topics and not topics[name].cursors for name in self._topics)
+        return (is_settling and is_unheard) or bool(self._topics and self._find())
+
     def _release_topics(self) -> None:
         """Forget the topics whose last messages have left the recent batches."""
         released = self._recent.added_bytes - self._recent.size
