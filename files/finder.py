@@ -1,4 +1,4 @@
-"""Finds the machines of a transfer among the members, and keeps its roster up to date."""
+"""Finds the machines of a transfer among the members, and keeps its destinations up to date."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from covey.mesh.headers import HEADER_HOST
 from covey.mesh.internal import absent_providers, agents_in_maintenance, recipients_of
 
 from .calls import machine_name, without_command
-from .roster import Machine, Roster
+from .destinations import Destinations, Machine
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -30,28 +30,28 @@ class Finder:
         peers = recipients_of(self._node, self.service, self._tags)
         return {peer.uuid: peer for peer in peers if self.service in peer.services}
 
-    def update(self, roster: Roster) -> dict[UUID, Peer]:
+    def update(self, destinations: Destinations) -> dict[UUID, Peer]:
         """Add the machines that have appeared, note those that have gone, and return `receivers`."""
         receivers = self.receivers()
         for uuid, peer in receivers.items():
-            if roster.is_new(uuid, self._aliases_of(peer)):
-                roster.add(uuid, self._machine_of(peer))
-        if not roster.is_follow_up:
-            self._add_agents(roster)
-        for uuid, machine in list(roster.machines.items()):
+            if destinations.is_new(uuid, self._aliases_of(peer)):
+                destinations.add(uuid, self._machine_of(peer))
+        if not destinations.is_follow_up:
+            self._add_agents(destinations)
+        for uuid, machine in list(destinations.machines.items()):
             if machine.is_gone == (uuid in receivers):
                 machine.is_gone = uuid not in receivers
-                roster.merge_restarts(uuid)
+                destinations.merge_restarts(uuid)
         return receivers
 
-    async def add_unheard(self, roster: Roster) -> None:
+    async def add_unheard(self, destinations: Destinations) -> None:
         """Wait for discovery, and add the receivers that are busy, or that only other members reach."""
         unheard = await absent_providers(self._node, self.service, self._tags)
-        self.update(roster)
+        self.update(destinations)
         for uuid, name in unheard.items():
-            roster.add_unheard(uuid, Machine(without_command(name), "", [name]))
+            destinations.add_unheard(uuid, Machine(without_command(name), "", [name]))
 
-    def _add_agents(self, roster: Roster) -> None:
+    def _add_agents(self, destinations: Destinations) -> None:
         """Add the machines without the inbox that are in maintenance, or that the tags name."""
         reasons = {agent.uuid: reason for agent, reason in agents_in_maintenance(self._node)}
         peers = recipients_of(self._node, self.service, self._tags) if self._tags else self._node.peers()
@@ -61,11 +61,11 @@ class Finder:
                 continue
             machine = self._machine_of(peer)
             reason = reasons.get(peer.uuid, "")
-            roster.set_maintenance(peer.uuid, machine, reason)
-            if self._tags and not reason and roster.is_new(peer.uuid, machine.aliases):
+            destinations.set_maintenance(peer.uuid, machine, reason)
+            if self._tags and not reason and destinations.is_new(peer.uuid, machine.aliases):
                 machine.stands_in = True
                 machine.trouble = "it does not have that inbox"
-                roster.add(peer.uuid, machine)
+                destinations.add(peer.uuid, machine)
 
     def _machine_of(self, peer: Peer) -> Machine:
         address = peer.endpoint.partition("://")[2].rpartition(":")[0].strip("[]")

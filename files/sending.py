@@ -24,11 +24,11 @@ from covey.util.unexpected import run_until_one_ends
 
 from . import wire
 from .bandwidth import Bandwidth, checked_limit
+from .destinations import MAX_COUNT, Destinations, SendResult
 from .exclusions import Exclusions
 from .finder import Finder
 from .follow_ups import FollowUps
 from .manifest import check_name
-from .roster import MAX_COUNT, Roster, SendResult
 from .source import Source
 from .transfer import Progress, Transfer
 from .wire import DEFAULT_INBOX, DEFAULT_WAIT, Channels, Offer, Verdict
@@ -153,7 +153,7 @@ class Sending:
         self._offer = Offer("", b"", 0, delete, force, dry_run, part_size=self._bandwidth.part_size)
         self._new_source = partial(Source, path, follow_links=follow_links, exclude=patterns, reads_all=force)
         # A sender that stays may well start before its first machine.
-        self._roster = Roster(self._names, 0 if keep and count == 1 else count, wait)
+        self._destinations = Destinations(self._names, 0 if keep and count == 1 else count, wait)
         self._transfer: Transfer | None = None
 
     async def run(self, on_result: Callable[[SendResult], None]) -> list[SendResult]:
@@ -165,13 +165,15 @@ class Sending:
         self._offer = replace(self._offer, name=name, exclude=exclude)
         if self._keeps:
             # A machine that discovery finds only after a short hashing would count as late, and be served twice.
-            await run_until_one_ends(self._finder.add_unheard(self._roster), asyncio.sleep(_DISCOVERY_TIME))
+            await run_until_one_ends(
+                self._finder.add_unheard(self._destinations), asyncio.sleep(_DISCOVERY_TIME)
+            )
         await self._send(on_result)
-        for result in self._roster.absent():
+        for result in self._destinations.absent():
             on_result(result)
         if self._keeps:
             await self._keep(on_result)
-        return self._roster.results()
+        return self._destinations.results()
 
     def progress(self) -> Progress | None:
         """Return the state of the transfer; None while there is none."""
@@ -179,11 +181,11 @@ class Sending:
 
     def machine_names(self) -> list[str]:
         """Return the name of each machine that the latest transfer has found, or expects."""
-        return self._roster.names()
+        return self._destinations.names()
 
     def has_met_a_machine(self) -> bool:
         """Whether the latest transfer has met a machine, apart from those in maintenance."""
-        return any(machine.address for machine in self._roster.machines.values())
+        return any(machine.address for machine in self._destinations.machines.values())
 
     def _stored_name(self) -> bytes:
         return os.fsencode(
@@ -198,7 +200,7 @@ class Sending:
             offer,
             channels=Channels.of(self._inbox, offer.transfer),
             finder=self._finder,
-            roster=self._roster,
+            destinations=self._destinations,
             bandwidth=self._bandwidth,
             on_results=partial(self._pass_results, on_result),
         )
@@ -208,37 +210,39 @@ class Sending:
             self._transfer = None
 
     def _pass_results(self, on_result: Callable[[SendResult], None]) -> None:
-        for result in self._roster.take_new_results():
+        for result in self._destinations.take_new_results():
             on_result(result)
 
     async def _keep(self, on_result: Callable[[SendResult], None]) -> NoReturn:
         """Run a transfer whenever a machine is due. Each reads the source anew."""
         follow_ups = FollowUps()
         while True:
-            for uuid, machine in self._roster.machines.items():
+            for uuid, machine in self._destinations.machines.items():
                 # A machine that joined after the hashing may have got an outdated list, so it is due again at once.
                 is_late = machine.has_succeeded and machine.found_at > 0
                 if not is_late:
                     follow_ups.note(uuid, time.monotonic(), has_failed=not machine.has_succeeded)
-            self._roster = await self._wait_for_due(follow_ups)
+            self._destinations = await self._wait_for_due(follow_ups)
             try:
                 await self._send(on_result)
             except (TransferError, ResourceError) as error:
-                for machine in self._roster.machines.values():
+                for machine in self._destinations.machines.values():
                     machine.finish(Verdict("failed", f"at the sender, {error}"), 0)
                 self._pass_results(on_result)
 
-    async def _wait_for_due(self, follow_ups: FollowUps) -> Roster:
+    async def _wait_for_due(self, follow_ups: FollowUps) -> Destinations:
         while True:
             await asyncio.sleep(_KEEP_INTERVAL)
             receivers = self._finder.receivers()
             is_alive = {uuid: peer.liveness == Liveness.ALIVE for uuid, peer in receivers.items()}
             not_due = follow_ups.not_due(is_alive, time.monotonic())
             not_due |= {uuid for uuid in receivers if not is_alive[uuid]}
-            roster = Roster(self._names, 0, self._roster.wait, skipped=not_due, is_follow_up=True)
-            self._finder.update(roster)
-            if roster.machines:
-                return roster
+            destinations = Destinations(
+                self._names, 0, self._destinations.wait, skipped=not_due, is_follow_up=True
+            )
+            self._finder.update(destinations)
+            if destinations.machines:
+                return destinations
 
 
 def _log_result(result: SendResult) -> None:

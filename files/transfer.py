@@ -23,9 +23,9 @@ from covey.util.values import Value
 from . import wire
 from .bandwidth import Bandwidth
 from .calls import check_caller, open_stream, request_of
+from .destinations import MAX_COUNT, Destinations, Machine
 from .finder import Finder
 from .manifest import BLOCK_SIZE
-from .roster import MAX_COUNT, Machine, Roster
 from .scheduler import Receiver, Scheduler
 from .source import Source
 from .trees import describe
@@ -66,7 +66,7 @@ class Progress(Value):
 
 
 class Transfer:
-    """Offers the source, as it is now, to the machines of a roster until each has a result.
+    """Offers the source, as it is now, to its destinations until each has a result.
 
     Args:
         offer: lacks the size of the manifest.
@@ -84,7 +84,7 @@ class Transfer:
         *,
         channels: Channels,
         finder: Finder,
-        roster: Roster,
+        destinations: Destinations,
         bandwidth: Bandwidth,
         on_results: Callable[[], None],
     ) -> None:
@@ -93,13 +93,13 @@ class Transfer:
         self._offer = offer
         self._channels = channels
         self._finder = finder
-        self._roster = roster
+        self._destinations = destinations
         self._bandwidth = bandwidth
         self._on_results = on_results
         self._encoded_manifest = b""
         self._calls: dict[UUID, asyncio.Task[None]] = {}
         self._has_order: dict[UUID, asyncio.Event] = {}
-        self._is_discovered = roster.is_follow_up
+        self._is_discovered = destinations.is_follow_up
         self._needs_plan = asyncio.Event()
 
     async def run(self) -> None:
@@ -120,10 +120,10 @@ class Transfer:
         """Return the state of the transfer."""
         if not self._encoded_manifest:
             return Progress("hashing", self._source.hashed, self._source.size)
-        working = [uuid for uuid, machine in self._roster.machines.items() if machine.result is None]
+        working = [uuid for uuid, machine in self._destinations.machines.items() if machine.result is None]
         receivers = [self._scheduler.receivers.get(uuid) for uuid in working]
         reports = [one.report for one in receivers if one is not None and one.heard_at is not None]
-        counts = {"working": len(working), "missing": len(self._roster.missing())}
+        counts = {"working": len(working), "missing": len(self._destinations.missing())}
         phases = {report.phase for report in reports}
         if Phase.RECEIVING in phases:
             slowest = max(reports, key=lambda report: report.needed - report.received)
@@ -159,43 +159,45 @@ class Transfer:
 
         async def find_unheard() -> None:
             if not self._is_discovered:
-                await self._finder.add_unheard(self._roster)
+                await self._finder.add_unheard(self._destinations)
                 self._is_discovered = True
             await asyncio.Event().wait()
 
         async def follow_peers() -> None:
             while True:
-                self._finder.update(self._roster)
+                self._finder.update(self._destinations)
                 await asyncio.sleep(_TICK * 4)
 
         await run_until_one_ends(find_unheard(), follow_peers())
 
     async def _supervise(self) -> None:
         """Call each receiver that appears or returns, until all have a result."""
-        roster = self._roster
+        destinations = self._destinations
         ticked_at = time.monotonic()
         while True:
-            providers = self._finder.update(roster)
+            providers = self._finder.update(destinations)
             for uuid, call in list(self._calls.items()):
-                machine = roster.machines.get(uuid)
+                machine = destinations.machines.get(uuid)
                 if call.done():
                     del self._calls[uuid]
                     if not call.cancelled():
                         call.result()
                 elif machine is None or (machine.result is not None and machine.result.outcome == "failed"):
                     cancel_and_release(call)
-            for uuid, machine in roster.machines.items():
+            for uuid, machine in destinations.machines.items():
                 if machine.result is None and uuid in providers and uuid not in self._calls:
                     self._calls[uuid] = asyncio.create_task(
                         self._deliver(providers[uuid], machine), name="sending files"
                     )
             self._on_results()
-            is_discovered = self._is_discovered or roster.seconds > max(roster.wait, _MIN_DISCOVERY_TIME)
-            if roster.is_finished and is_discovered:
+            is_discovered = self._is_discovered or destinations.seconds > max(
+                destinations.wait, _MIN_DISCOVERY_TIME
+            )
+            if destinations.is_finished and is_discovered:
                 return
             await asyncio.sleep(_TICK)
             now = time.monotonic()
-            roster.advance(min(now - ticked_at, _MAX_TICK))
+            destinations.advance(min(now - ticked_at, _MAX_TICK))
             ticked_at = now
 
     async def _end_calls(self) -> None:
@@ -221,9 +223,9 @@ class Transfer:
             except CallFailed as error:
                 fruitless = 0 if receiver.report.received else fruitless + 1
                 if error.code != wire.TRY_AGAIN or fruitless >= _MAX_FRUITLESS_CALLS:
-                    machine.finish(Verdict("failed", error.reason), self._roster.seconds)
+                    machine.finish(Verdict("failed", error.reason), self._destinations.seconds)
             except (TransferError, InvalidValue) as error:
-                machine.finish(Verdict("failed", str(error)), self._roster.seconds)
+                machine.finish(Verdict("failed", str(error)), self._destinations.seconds)
             finally:
                 del self._scheduler.receivers[peer.uuid]
                 machine.received_earlier += receiver.report.received
@@ -234,16 +236,16 @@ class Transfer:
             async for encoded in reports:
                 report = wire.decode(encoded, Report)
                 self._scheduler.handle_report(receiver, report, time.monotonic())
-                machine.heard_at = self._roster.seconds
+                machine.heard_at = self._destinations.seconds
                 machine.idle = report.stalled if report.stalled > 0 else 0.0
                 machine.trouble = _trouble_of(report)
                 if report.hello is not None:
                     machine.inbox_id = report.hello.inbox_id
                     machine.own_addresses = report.hello.addresses
                     receiver.is_on_wifi = machine.address in report.hello.wifi
-                    self._roster.merge_restarts(peer.uuid)
+                    self._destinations.merge_restarts(peer.uuid)
                 if report.verdict is not None:
-                    machine.finish(report.verdict, self._roster.seconds)
+                    machine.finish(report.verdict, self._destinations.seconds)
                 self._wave.handle_report()
                 if report.ended:
                     self._needs_plan.set()

@@ -13,8 +13,8 @@ import covey.blocking
 from covey.files import wire
 from covey.files.bandwidth import Bandwidth
 from covey.files.calls import open_stream
+from covey.files.destinations import Destinations
 from covey.files.download import Download, SenderLost
-from covey.files.roster import Roster
 from covey.files.staging import Staging
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.internal import agents_in_maintenance
@@ -130,8 +130,8 @@ async def test_a_receiver_answers_for_its_agent_even_if_it_is_found_later(start,
     head = await start("head")
     await until(lambda: any(peer.groups for peer in head.peers()))
     added = []
-    add = Roster.add
-    monkeypatch.setattr(Roster, "add", lambda *arguments: added.append(add(*arguments)))
+    add = Destinations.add
+    monkeypatch.setattr(Destinations, "add", lambda *arguments: added.append(add(*arguments)))
     sending = asyncio.create_task(covey.send_files(head, source, tags="gpu", wait=PATIENT))
     await until(lambda: added)
     await start("trainer", "trainer")

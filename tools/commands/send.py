@@ -23,7 +23,7 @@ from covey.util.timers import timeout
 from covey.util.unexpected import run_until_one_ends
 
 if TYPE_CHECKING:
-    from covey.files.roster import SendResult
+    from covey.files.destinations import SendResult
     from covey.files.sending import Sending
     from covey.files.transfer import Progress
 

@@ -53,7 +53,7 @@ class Machine:
         inbox_id, own_addresses: empty until it has answered.
         stands_in: whether it is an agent that was found without the inbox, which another program there may open.
         is_gone: whether it has left the mesh, or no longer has the inbox.
-        found_at, heard_at: when it was found, and when it has last reported, in `Roster.seconds`.
+        found_at, heard_at: when it was found, and when it has last reported, in `Destinations.seconds`.
         idle: the seconds for which it has been silent, or its disk has made no progress.
         trouble: the error that it gets if that lasts too long.
         unreached: the seconds for which it has kept reporting, but has got nothing.
@@ -116,14 +116,14 @@ class Machine:
         return sum(signs) >= 3
 
 
-class Roster:
+class Destinations:
     """Counts each machine once, and says when there is nothing left to wait for.
 
     Args:
         names, count: the machines that must be there.
         wait: seconds after which a machine that is missing or idle fails.
         skipped: the processes that do not count.
-        is_follow_up: whether an earlier roster has already reported the machines that are missing or lack the inbox.
+        is_follow_up: whether an earlier transfer has already reported the machines that are missing or lack the inbox.
 
     Attributes:
         machines: those that count, in the order in which they were found.
