@@ -58,7 +58,8 @@ def command(
 
     Each message is one line, `topic value`, with non-text bytes shown as \xNN. With --json, read numbers, text, lists
     and dicts from `value`; the encoded message is in `data` if it is text, or else in `data_base64`. Notices count the
-    messages that were missed on the way, expired, or dropped because the reader of the output stalled.
+    messages that were missed on the way or expired, and those that were dropped because the reader of the output
+    stalled or the command was stopped.
     """
     node = open_node(options)
 
@@ -84,6 +85,7 @@ async def print_messages(
 ) -> None:
     """Print messages as they arrive, at most `count`."""
     from covey.mesh.topics.pattern import FirstMatch
+    from covey.mesh.topics.subscription import inbox_of
 
     first_match = FirstMatch(patterns, exact=exact)
     may_overlap = len(patterns) > 1
@@ -109,10 +111,28 @@ async def print_messages(
             if printed == count:
                 return
 
+    def report_unprinted(kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not asyncio.CancelledError:
+            return
+        queued = sum(
+            first_match.place_of(message.topic) == place
+            for place, subscription in enumerate(subscriptions)
+            for message in inbox_of(subscription).take_all()
+        )
+        wanted = queued if count is None else min(queued, count - printed)
+        if dropped := wanted + output.count_unprinted():
+            write_notice(
+                f"{dropped} messages dropped, because the command was stopped before it had printed them"
+            )
+
     async with AsyncExitStack() as stack:
         for subscription in subscriptions:
             await stack.enter_async_context(subscription)
-        output = await stack.enter_async_context(LineWriter())
+        output = LineWriter()
+        stack.push(
+            report_unprinted
+        )  # This runs after the writer's last lines, and before the queues are closed.
+        await stack.enter_async_context(output)
         stack.enter_context(_LossNotices(subscriptions))
         async with in_tasks(print_from(place, output) for place in range(len(patterns))) as printers:
             finished, _ = await asyncio.wait(printers, return_when=asyncio.FIRST_COMPLETED)

@@ -1,4 +1,6 @@
+import asyncio
 import json
+from contextlib import nullcontext
 from datetime import datetime
 
 import pytest
@@ -6,6 +8,7 @@ import pytest
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.state.marks import deletion_of
 from covey.tools.commands.sub import print_messages
+from tests.simulation import simulated
 from tests.tools.fakes import FakeNode, FakeSubscription, peer
 
 MESSAGES = [
@@ -53,3 +56,29 @@ async def test_the_count_applies_to_all_patterns_together(capfd, count) -> None:
     await print_messages(FakeNode(messages=MESSAGES), ["*/cellar", "temp/", "temp/"], count, as_json=False)
     topics = [line.split()[0] for line in capfd.readouterr().out.splitlines()]
     assert len(topics) == len(set(topics)) == count
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("count", "dropped"), [(None, 9), (4, 3)])
+@simulated
+async def test_a_stopped_command_says_how_many_messages_it_drops(world, monkeypatch, capfd, count, dropped):
+    class StalledWriter(nullcontext):
+        """Takes one line, and then makes its caller wait."""
+
+        async def write(self, _line):
+            await asyncio.Event().wait()
+
+        def count_unprinted(self):
+            return 0
+
+    monkeypatch.setattr("covey.tools.commands.sub.LineWriter", StalledWriter)
+    lan = world.link()
+    sensor, desk = [await world.host(name, lan).start_node() for name in ("sensor", "desk")]
+    printing = desk.run(print_messages(desk.node, ["temp/", "*/cellar"], count, as_json=False))
+    await sensor.run(sensor.node.wait_subscribed("temp/cellar"))
+    await asyncio.sleep(1)
+    await sensor.run(sensor.node.publish_many("temp/cellar", range(10)))
+    await asyncio.sleep(1)
+    printing.cancel()
+    await asyncio.sleep(1)
+    assert f"{dropped} messages dropped, because the command was stopped" in capfd.readouterr().err
