@@ -111,7 +111,7 @@ async def test_mdns_waits_longer_when_more_peers_arrive(monkeypatch: pytest.Monk
         Announcement(uuid4(), 4000), seen_by_nobody, DiscoveryContext((), None, "lab", peer_count=peer_count)
     )
     await late._wait_jitter()
-    assert now == pytest.approx(100 + 0.5 * 0.05 * 3**2)
+    assert now == pytest.approx(100 + 0.5 * 0.003 * 3**2)
 
 
 def node(**options: object) -> Node:
