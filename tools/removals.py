@@ -1,19 +1,15 @@
 """Tells a member's removal from a failure, for the agent's log and its status page."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from functools import lru_cache
 
 from covey.mesh.inspector import Inspector
+from covey.mesh.node import Node
 from covey.mesh.peer import Liveness, Peer
 from covey.mesh.roster.host import short
 from covey.mesh.roster.keeper import announced_id
 from covey.mesh.trust.key_checks import explain_exclusion
+from covey.security.roster.core import Roster
 from covey.util.bounded import MAX_NODES, BoundedTable
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.security.roster.core import Roster
 
 _KEY_REMOVALS = frozenset({"revoked", "unpinned"})
 _KEY_LAPSES = frozenset({"certificate expired", "certificate not kept", "no guest any more"})
@@ -22,6 +18,7 @@ _CERTIFY_AGAIN = (
     "to return, run `covey invite` on the authority's machine, and the command that it prints here"
 )
 _PIN_AGAIN = "to return, have the other members pin its key again"
+_decode = lru_cache(1)(Roster.decode)
 
 
 class Removals:
@@ -30,8 +27,6 @@ class Removals:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._inspector = Inspector(node)
-        self._decoded: tuple[bytes, Roster] | None = None
-        """The list of members with its digest, because decoding a long one for each peer would be slow."""
         self._key_names: BoundedTable[bytes, str] = BoundedTable(MAX_NODES)
         """The authenticated name of each peer's key. A pin's name is gone by the time that its peer exits."""
         self._own_ids: set[str] = set()
@@ -85,7 +80,8 @@ class Removals:
     def member_name(self, peer: Peer) -> str:
         """Return the name under which a peer's machine was paired or certified; otherwise the peer's own name."""
         roster = self._roster()
-        for entry in roster.entries if roster else ():
+        entries = () if roster is None else roster.entries
+        for entry in entries:
             if short(entry.id) == announced_id(peer.headers):
                 return entry.machine.name
         return self._key_names.get(peer.public_key or b"") or peer.name
@@ -96,8 +92,4 @@ class Removals:
         record = None if keeper is None else keeper.record
         if record is None or not record.is_member or not record.removals:
             return None
-        if self._decoded is None or self._decoded[0] != record.digest:
-            from covey.security.roster.core import Roster
-
-            self._decoded = record.digest, Roster.decode(record.roster)
-        return self._decoded[1]
+        return _decode(record.roster)

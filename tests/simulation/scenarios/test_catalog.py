@@ -6,7 +6,9 @@ import pytest
 
 from covey.mesh.catalog.checks import Checker, CheckFailed
 from covey.mesh.headers import HEADER_HOST
+from covey.tools.catalog.dns_server import DnsServer
 from covey.tools.event_log import EventLog
+from covey.tools.nodes import catalog_of
 from tests.simulation import simulated
 
 TIMEOUT = CheckFailed("no result within 1 s", is_timeout=True)
@@ -76,6 +78,20 @@ async def test_a_new_node_finds_the_port_of_a_suspended_agent(world, failures, h
     await asyncio.sleep(3)
     assert [one.state for one in await client.run(client.node.find("web"))] == ["up"]
     server.call(listener.close)
+
+
+@pytest.mark.parametrize("serves_dns", [False, True])
+@simulated
+async def test_only_dns_warns_of_machines_with_one_name(world, caplog, serves_dns):
+    lan = world.link()
+    for _ in range(2):
+        await start_agent(world.host("pi", lan))
+    client = await world.host("desktop", lan).start_node()
+    await client.run(client.node.find(""))
+    if serves_dns:
+        await client.enter(DnsServer([], "lab.internal").serving(client.call(catalog_of, client.node)))
+    await asyncio.sleep(5)
+    assert ("2 machines are named pi" in caplog.text) == serves_dns
 
 
 @simulated

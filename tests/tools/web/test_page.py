@@ -387,6 +387,25 @@ async def test_the_headline_counts_the_ports_that_are_down(browser: Browser) -> 
         await page.until(f"{verdict} == 'All 2 nodes are healthy'")
 
 
+async def test_a_starting_port_is_no_alarm_and_a_lost_one_can_be_dismissed(browser: Browser) -> None:
+    node = WatchingNode([peer()])
+    async with serve(node) as url:
+        page = await browser.open(f"{url}#offers")
+        await shows(page, "#verdict", "All 2 nodes are healthy")
+        await page.run(
+            """new MutationObserver(() => { window.first ??= document.querySelector('#verdict').innerText; })
+                .observe(document.querySelector('tbody'), {childList: true})"""
+        )
+        node.offered = [instance("db", "10.0.0.1", 1, state="down")]
+        await shows(page, "#verdict", "1 of 1 port is down")
+        assert await page.run("window.first") == "All 2 nodes are healthy"
+        node.offered = [instance("db", "10.0.0.1", 1, state="lost")]
+        await open_row(page, "db")
+        await page.until("!document.querySelector('.dismiss').hidden")
+        await page.run("document.querySelector('.dismiss').click()")
+        await page.until("document.querySelector('#verdict').innerText == 'All 2 nodes are healthy'")
+
+
 async def test_the_reason_for_maintenance_stays_while_its_machine_is_off(browser: Browser) -> None:
     node = WatchingNode([peer()])
     ports = [instance(name, "10.0.0.1", 1, state="maintenance") for name in ("db", "web")]
