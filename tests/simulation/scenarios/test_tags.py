@@ -269,6 +269,13 @@ async def answering(caller, tags):
     return await caller.run(run())
 
 
+async def failures(caller, tags):
+    async def run():
+        return [str(one.error) async for one in caller.node.call_all("work", 0, tags=tags) if one.error]
+
+    return await caller.run(run())
+
+
 @pytest.mark.parametrize("own_tags", [(), ("gpu",)])
 @pytest.mark.parametrize("way", [*WAYS, "call_all"])
 @simulated
@@ -287,6 +294,7 @@ async def test_maintenance_covers_the_providers_beside_the_agent(world, way, own
             assert set(await asyncio.gather(*(ask(caller, way, "gpu", 1) for _ in range(4)))) == {"elsewhere"}
         elif caller is not agent:
             assert await answering(caller, "gpu") == {"elsewhere"}
+    assert await failures(early, "gpu") == [f"{agent.node.name} is in maintenance: 'driver update'"]
     assert await ask(early, "call", "small") == "beside"
     with pytest.raises(covey.NoService, match="in maintenance: 'driver update'"):
         await ask(early, "call", ["gpu", "small"])
