@@ -1,0 +1,90 @@
+"""A device on the link is listed, or named with the cause, whatever its IPv4 address is."""
+
+import asyncio
+import sys
+
+import pytest
+
+import covey
+from covey.mesh.connections.diagnosis import IN_OTHER_SUBNET
+from covey.tools.catalog.formats import prometheus_targets
+from tests.waiting import until
+
+pytestmark = pytest.mark.lan
+
+DEVICE = """
+import socket, sys, covey.blocking as covey
+server = socket.create_server(("::", 8080), family=socket.AF_INET6, dualstack_ipv6=True)
+only_ipv4 = socket.create_server(("0.0.0.0", 8081))
+with covey.Node.from_environment(sys.argv[1]) as node, node.offer("legacy", 8081):
+    with node.offer("instrument", 8080, tags={"serial": sys.argv[1]}):
+        print("ready", flush=True)
+        while True:
+            with server.accept()[0] as client:
+                client.send(sys.argv[1].encode())
+"""
+ADDRESSES = {
+    "factory": "ip addr add 10.0.0.50/24 brd + dev eth0; ip route add default via 10.0.0.1",
+    "automatic": "ip addr add 169.254.7.7/16 brd + scope link dev eth0; ip route add default dev eth0",
+    "none": "true",
+}
+
+
+def misaddress(network, addresses):
+    for host in network.hosts:
+        host.shell("for name in all eth0; do echo 0 > /proc/sys/net/ipv4/conf/$name/rp_filter; done")
+    network["desktop"].shell("ip route replace default via 10.77.0.254")
+    for name, setup in addresses.items():
+        network[name].shell(f"ip -4 addr flush eth0; {setup}")
+
+
+async def start_device(host, secret, folder):
+    secret.save(folder / host.name)
+    variables = {"COVEY_SECRET_FILE": str(folder / host.name)}
+    device = await host.start([sys.executable, "-c", DEVICE, host.name], env=variables)
+    await device.read_until("ready")
+
+
+async def test_devices_are_reached_by_ipv6_and_stay_hidden(lan, tmp_path):
+    network = lan(["desktop", "normal", *ADDRESSES])
+    misaddress(network, ADDRESSES)
+    secret = covey.Secret.generate()
+    for host in network.hosts[1:]:
+        await start_device(host, secret, tmp_path)
+    with network["desktop"].inside():
+        async with covey.Node(secret=secret) as node:
+            async for found in node.follow("instrument", unhealthy=True):
+                if sum(bool(one.addresses) for one in found) == 1 + len(ADDRESSES):
+                    break
+            states = {one.properties["serial"]: one.state for one in found}
+            assert states == {"normal": "up"} | dict.fromkeys(ADDRESSES, "hidden")
+            for one in found:
+                reader, writer = await asyncio.open_connection(one.address, one.port)
+                assert (await reader.read()).decode() == one.properties["serial"]
+                writer.close()
+                await writer.wait_closed()
+
+            normal = network["normal"].address
+            assert [one.addresses for one in await node.find("instrument")] == [(normal,)]
+            assert [row["targets"] for row in prometheus_targets(found)] == [[f"{normal}:8080"]]
+            legacy = await node.find("legacy", unhealthy=True)
+            assert [one.addresses for one in legacy if one.addresses] == [(normal,)]
+
+
+async def test_without_ipv6_members_are_named_and_strangers_are_not(lan, tmp_path, caplog):
+    addresses = {name: ADDRESSES[name] for name in ("factory", "automatic")}
+    addresses["stranger"] = ADDRESSES["factory"].replace(".50/", ".66/")
+    network = lan(["desktop", *addresses])
+    for host in network.hosts:
+        host.shell("echo 1 > /proc/sys/net/ipv6/conf/eth0/disable_ipv6")
+    misaddress(network, addresses)
+    secret = covey.Secret.generate()
+    for name in addresses:
+        await start_device(network[name], covey.Secret.generate() if name == "stranger" else secret, tmp_path)
+    with network["desktop"].inside():
+        async with covey.Node(secret=secret) as node:
+            await until(lambda: len(node.unreached()) >= 2)
+            reasons = {endpoint.rpartition(":")[0]: why for endpoint, why in node.unreached().items()}
+            assert reasons == dict.fromkeys(["tcp://10.0.0.50", "tcp://169.254.7.7"], IN_OTHER_SUBNET)
+            assert "10.0.0.50" in node.why_alone()
+            await until(lambda: "10.0.0.50" in caplog.text)
