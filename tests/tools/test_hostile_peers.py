@@ -95,6 +95,7 @@ RUNS: dict[str, list[Run]] = {
         verb: []
         for verb in (
             "secret",
+            "install",
             "invite",
             "join",
             "status",

@@ -1,0 +1,1 @@
+"""`covey install`: the units that start the agent at boot, and the checks that precede their installation."""
