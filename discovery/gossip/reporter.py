@@ -87,6 +87,10 @@ class SightingReporter:
         """Return whether this is the last accepted value of a key."""
         return key in self._reports and self._reports[key].value == value
 
+    def start_over(self) -> None:
+        """Forget the tuples of a former secret, or each refresh would report a node that has not followed."""
+        self._reports.clear()
+
     def handle_goodbye(self, uuid: UUID) -> None:
         """Report a node again only if its tuple is refreshed or replaced."""
         self._left[uuid] = None

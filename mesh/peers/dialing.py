@@ -178,14 +178,22 @@ class Dialing:
             self._host.stop_expecting(uuid)
             return
         record.path.set_failure(error)
-        has_answered = record.speaks_covey or record.hello_size > 0
-        if uuid in self._retries.find and not has_answered:
-            # `retries.find` plans the next attempt, so drop the record instead of letting its connection retry.
-            self._table.drop(record)
-            self._host.flush()
+        self._end_attempt(record)
         if isinstance(error, TimeoutError) and record.path.timing.recent > SLOW_RTT:
             return  # A timeout proves nothing if the path has turned out to be slow meanwhile.
         self._host.stop_expecting(uuid)
+
+    def handshake_failed(self, endpoint: str) -> None:
+        """Handle a node that has ended a handshake, as one with another secret does."""
+        if (record := self._table.record_at(endpoint)) is not None:
+            self._end_attempt(record)
+
+    def _end_attempt(self, record: PeerRecord) -> None:
+        """Drop the record of a lost node instead of letting its connection retry, because `retries.find` does that."""
+        has_answered = record.speaks_covey or record.hello_size > 0
+        if record.uuid in self._retries.find and not has_answered:
+            self._table.drop(record)
+            self._host.flush()
 
     def dial_back_failed(self, uuid: UUID) -> None:
         """Stop waiting for a node whose port and dial-back have failed, unless a slow path may explain that."""

@@ -139,9 +139,10 @@ def save_new(path: str, listing: Listing, former: MemberRecord | None = None) ->
 def record_of(listing: Listing, former: list[MemberRecord]) -> MemberRecord:
     """Return the record for a list. The secrets of `former` records are retired, unless they are still current."""
     roster = listing.roster
-    # All programs of a removed machine share one random secret, so that they can still meet each other.
+    # All programs of a removed machine share one secret, so that they can still meet each other. It is derived from the
+    # membership's key, because services with a read-only folder have no file in common.
     stand_in = next((one.secret for one in former if one.id == listing.id and not one.is_member), "")
-    secret = Secret.read(roster.secret or stand_in or Secret.generate().text(), _SOURCE)
+    secret = Secret.read(roster.secret or stand_in or _secret_after_removal(listing), _SOURCE)
     known = union(roster.retired, *(one.retired + one.current for one in former))
     retired = tuple(fingerprint for fingerprint in known if fingerprint not in secret.fingerprints)
     return MemberRecord(
@@ -157,6 +158,10 @@ def record_of(listing: Listing, former: list[MemberRecord]) -> MemberRecord:
         retired=retired,
         roster=encode(replace(roster, retired=retired)),
     )
+
+
+def _secret_after_removal(listing: Listing) -> str:
+    return Secret(Secret(listing.keys.secret_bytes).derive("removed machine", "")).text()
 
 
 def _store(path: str, listing: Listing, former: list[MemberRecord], on_disk: list[MemberRecord]) -> Outcome:
