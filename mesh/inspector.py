@@ -35,6 +35,8 @@ class Attendance(Value):
     peers: Sequence[Peer]
     absent: Sequence[AbsentMember]
     """The members that exist, but have not answered: they are busy, unreached or lost."""
+    is_partial: bool
+    """Whether there may be further members, because a server or a node that nobody has described is silent."""
 
 
 class Inspector:
@@ -81,7 +83,8 @@ class Inspector:
 
     def attendance(self) -> Attendance:
         """Return the peers and the absent members, as far as they are known now."""
-        return Attendance(self._node.peers(), self.absent.list(lambda _member: True))
+        absent = self.absent.list(lambda _member: True)
+        return Attendance(self._node.peers(), absent, is_partial=bool(self.absence(nobody).reasons))
 
     async def find_provider(self, name: str, service: str, wait: float, *, suffix: str) -> Peer:
         """Return the peer that `Node.call` would choose by a name, which a match of `suffix` may follow.

@@ -10,7 +10,6 @@ from covey.mesh.roster.host import short
 from covey.security.roster.core import Entry
 from covey.system.terminal import restored_terminal
 from covey.system.threads import in_thread
-from covey.tools.nodes import inspector_of
 from covey.tools.options import (
     MeshCommand,
     MeshOptions,
@@ -33,6 +32,7 @@ from covey.tools.roster.survey import (
     replacement_steps,
     take_survey,
 )
+from covey.tools.roster.table import removed_text
 from covey.tools.signals import run_interruptible
 
 
@@ -86,10 +86,10 @@ def command(
                     survey = Survey(node, survey.listing)
             elif unasked:
                 write_notice(
-                    f"not running, and so not asked whether it was paired again since: {plan.names(unasked)}; "
+                    f"absent, and so not asked whether it was paired again since: {plan.names(unasked)}; "
                     "if it was, it is still a member, so repeat this command while they run"
                 )
-            busy = [member.name for member in inspector_of(node).absent.busy(lambda _member: True)]
+            busy = plan.busy(survey)
             write_progress("telling the members")
             if plan.removed:
                 spread = await removal.remove(survey, plan.removed)
@@ -134,9 +134,9 @@ def _report(
         )
         return
     members = f"covey members{mesh_argument(options.mesh)}"
-    write_line(
-        f"{plan.names(plan.removed or plan.former)}: the removal is stored by {plan.names(spread.stored)}"
-    )
+    named = plan.removed or plan.former
+    stored = f"; the removal is stored by {plan.names(spread.stored)}" if spread.stored else ""
+    write_line(removed_text(plan.names(named), len(named)) + stored)
     if spread.unstored:
         write_line(
             f"applied by running programs of {plan.names(spread.unstored)}, which could not write the membership; "

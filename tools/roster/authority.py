@@ -4,7 +4,7 @@ import os
 import sys
 import time
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -25,6 +25,7 @@ from covey.util.values import Value
 from .certified_survey import Survey, survey
 from .held_authority import HeldAuthority
 from .seeds import ONLY_SEED
+from .table import NAMES_ARE_OLD, removed_text
 
 _ID_DIGITS: Final = 8
 _ROUNDS: Final = 4
@@ -57,53 +58,63 @@ def list_certified(authority: HeldAuthority, wait: float, *, as_json: bool) -> i
     """Print the members and guests that are not revoked."""
     with authority.open() as issuer:
         revocations = issuer.revocations()
-        members = [member for member in issuer.members() if not revocations.revokes_key(member.curve_key)]
+        members = _unrevoked(issuer, issuer.members())
     membership = _own_membership(authority, issuer, wait)
     seen = None if membership is None else membership.seen
-    rows = []
-    for member in members:
-        key = member.curve_key
-        validity = issuer.state_of(member, revocations, time.time())
-        is_guest = issuer.is_guest(member)
-        is_self = seen is not None and key == seen.own_key
-        addresses = [] if seen is None else seen.addresses(key)
-        is_current = seen.has_list(key, revocations.number) if seen is not None and addresses else None
-        if as_json:
-            write_json(
-                {
-                    "name": member.name,
-                    "id": _id_of(member),
-                    "valid_until": date(member.not_after),
-                    "certificate": validity,
-                    "is_guest": is_guest,
-                    "is_self": is_self,
-                    "addresses": addresses,
-                    "is_current": is_current,
-                }
-            )
-            continue
-        state = validity if validity != "valid" else _running_state(member, seen, is_guest=is_guest)
-        rows.append((member.name, _id_of(member), date(member.not_after).partition("T")[0], state))
-    if not as_json:
-        write_table([("NAME", "ID", "VALID UNTIL", "STATE"), *rows])
+    if as_json:
+        for member in members:
+            write_json(_member_fields(issuer, revocations, member, seen))
+    else:
+        write_table(_rows(issuer, members, seen))
     if seen is None:
         write_notice(f"only a member of {authority.mesh!r} can see which machines are running")
-    elif seen.missing:
-        write_notice(seen.missing)
+    elif busy := seen.busy():
+        write_notice(f"some nodes may be missing: {busy}")
     if membership is not None and _is_outdated(issuer, revocations, membership):
         write_notice(_merge_advice(authority, membership))
     return 0
 
 
-def _running_state(member: Certificate, seen: Survey | None, *, is_guest: bool) -> str:
-    if is_guest:
+def _unrevoked(issuer: Issuer, members: Iterable[Certificate]) -> list[Certificate]:
+    revocations = issuer.revocations()
+    return [member for member in members if not revocations.revokes_key(member.curve_key)]
+
+
+def _member_fields(
+    issuer: Issuer, revocations: RevocationList, member: Certificate, seen: Survey | None
+) -> dict[str, Any]:
+    key = member.curve_key
+    addresses = [] if seen is None else seen.addresses(key)
+    return {
+        "name": member.name,
+        "id": _id_of(member),
+        "valid_until": date(member.not_after),
+        "certificate": issuer.state_of(member, revocations, time.time()),
+        "is_guest": issuer.is_guest(member),
+        "is_self": seen is not None and key == seen.own_key,
+        "addresses": addresses,
+        "state": "unknown" if seen is None else seen.activity(key),
+        "is_current": seen.has_list(key, revocations.number) if seen is not None and addresses else None,
+    }
+
+
+def _rows(issuer: Issuer, members: Iterable[Certificate], seen: Survey | None) -> list[Sequence[str]]:
+    revocations = issuer.revocations()
+    rows: list[Sequence[str]] = [("NAME", "ID", "VALID UNTIL", "STATE")]
+    for member in members:
+        fields = _member_fields(issuer, revocations, member, seen)
+        rows.append((member.name, fields["id"], fields["valid_until"].partition("T")[0], _state(fields)))
+    return rows
+
+
+def _state(fields: dict[str, Any]) -> str:
+    if fields["certificate"] != "valid":
+        return str(fields["certificate"])
+    if fields["is_guest"]:
         return "guest"
-    if seen is None:
-        return "unknown"
-    if member.curve_key == seen.own_key:
+    if fields["is_self"]:
         return "this one"
-    addresses = seen.addresses(member.curve_key)
-    return f"running at {', '.join(addresses)}" if addresses else "not running"
+    return f"running at {', '.join(fields['addresses'])}" if fields["addresses"] else str(fields["state"])
 
 
 def remove_certified(
@@ -112,15 +123,17 @@ def remove_certified(
     """Revoke members, and publish the list if this machine is a member. Return 1 unless the running members have it."""
     with authority.open() as issuer:
         before = issuer.revocations()
-        leaving = list(
-            {member.curve_key: member for member in (_find(issuer, name) for name in names)}.values()
-        )
-        staying = [
-            member
-            for member in issuer.members()
-            if member not in leaving and issuer.state_of(member, before, time.time()) == "valid"
-        ]
+        members = issuer.members()
     membership = _own_membership(authority, issuer, wait)
+    seen = None if membership is None else membership.seen
+    leaving = list(
+        {member.curve_key: member for member in (_find(issuer, name, seen) for name in names)}.values()
+    )
+    staying = [
+        member
+        for member in members
+        if member not in leaving and issuer.state_of(member, before, time.time()) == "valid"
+    ]
     if membership is not None:
         _refuse_if_unsafe(authority, issuer, before, membership, leaving, staying)
     gone = [member for member in leaving if before.revokes_key(member.curve_key)]
@@ -183,20 +196,21 @@ def _own_membership(authority: HeldAuthority, issuer: Issuer, wait: float) -> _M
     return membership
 
 
-def _find(issuer: Issuer, name: str) -> Certificate:
+def _find(issuer: Issuer, name: str, seen: Survey | None) -> Certificate:
     """Return the one member with a name or ID. A revoked one counts only if no other has that name."""
     found = issuer.find(name)
     if not found:
-        listing = shell_command("covey", "members", "--authority", issuer.folder)
-        raise click.UsageError(f"no member has the name or ID {name!r}; see `{listing}`")
-    revocations = issuer.revocations()
-    remaining = [member for member in found if not revocations.revokes_key(member.curve_key)]
+        write_table(_rows(issuer, _unrevoked(issuer, issuer.members()), seen), err=True)
+        raise click.UsageError(f"no member has the name or ID {name!r}; {NAMES_ARE_OLD}")
+    remaining = _unrevoked(issuer, found)
     if len(remaining) > 1:
+        write_table(_rows(issuer, remaining, seen), err=True)
         choices = "; ".join(
             f"{_id_of(member)}, certified from {date(member.not_before)}" for member in remaining
         )
         raise click.UsageError(
-            f"{name!r} matches {len(remaining)} members; choose by ID, and name all those of a lost machine: {choices}"
+            f"{name!r} matches {len(remaining)} members; {NAMES_ARE_OLD}. Choose by ID, and name all those of a lost "
+            f"machine: {choices}"
         )
     return (remaining or found)[0]
 
@@ -291,23 +305,24 @@ def _publish(
     except (CoveyError, click.UsageError) as error:
         write_notice(f"the revocation could not be published: {error}")
         return _Spread(verdicts)
-    if seen.missing:
-        write_notice(f"programs that have not answered lack the revocation: {seen.missing}")
+    if busy := seen.busy(
+        [member for member in issuer.members() if revocations.revokes_key(member.curve_key)]
+    ):
+        write_notice(f"programs that have not answered lack the revocation: {busy}")
     if os.path.dirname(path) != folder:
         write_notice(
             f"{folder} is read-only; to store the revocation for programs of other accounts that start later, "
             f"run: sudo covey peers{mesh_argument(authority.mesh)}"
         )
-    return _Spread(verdicts, has_busy_programs=bool(seen.missing))
+    return _Spread(verdicts, has_busy_programs=bool(busy))
 
 
 def _report(
     leaving: Sequence[Certificate], refusing: Sequence[Certificate], admitting: Sequence[Certificate]
 ) -> None:
     if refusing:
-        write_line(
-            f"{_names(leaving)}: revoked, and now refused by the running programs of {_names(refusing)}"
-        )
+        removed = removed_text(_names(leaving), len(leaving))
+        write_line(f"{removed}: revoked, and now refused by the running programs of {_names(refusing)}")
     else:
         write_line(f"{_names(leaving)}: revoked, but no member is known to have the revocation yet")
     if admitting:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import click
 
 from covey.mesh.headers import HEADER_MQTT
+from covey.mesh.members.interface import AbsentMember
 from covey.mesh.roster.host import short
 from covey.security.member_files import SECRET_FILE, is_folder_name, stores
 from covey.security.member_record import MEMBER_FILE
@@ -14,9 +15,12 @@ from covey.security.roster.core import Entry
 from covey.tools.advice import printable
 from covey.tools.nodes import incomplete_text
 from covey.tools.options import MeshOptions, mesh_argument
+from covey.tools.output import write_table
+from covey.tools.pairing.listing import SYSTEM_HINT
 
 from .seeds import ONLY_SEED, Seeds
-from .survey import HERE, Survey, describe_programs, in_order, replacement_steps
+from .survey import HERE, NOT_RUNNING, Survey, describe_programs, in_order, is_program_of, replacement_steps
+from .table import NAMES_ARE_OLD, rows_of
 
 
 class Plan:
@@ -51,25 +55,35 @@ class Plan:
             entry for entry in entries if name == entry.machine.name or name.lower() == short(entry.id)
         ]
         members = in_order(entry for entry in matches if entry.id in self._roster.members)
+        survey = self._survey
         if not matches:
+            write_table(rows_of(survey, survey.members), err=True)
             raise click.UsageError(
-                f"no member has the name or ID {name!r}; the members are {self.names(self._survey.members)}. "
-                "If its folder was copied from a member, remove that member and pair it again. "
-                f"Otherwise, the list cannot help. {replacement_steps(self._options)}"
+                f"no member has the name or ID {name!r}; {NAMES_ARE_OLD}. If its folder was copied from a member, "
+                "remove that member and pair it again. For a machine that is not listed, see `covey invite --help`"
             )
         if len(members) > 1:
-            others = " ".join(short(entry.id) for entry in members if entry.id != self._survey.listing.id)
+            write_table(rows_of(survey, members), err=True)
+            stopped = " ".join(short(entry.id) for entry in members if survey.activity(entry) == NOT_RUNNING)
+            example = f". To remove those that are not running: {self._command(stopped)}" if stopped else ""
             raise click.UsageError(
-                f"several members have the name {name!r}: {', '.join(map(_full_name, members))}. Choose by ID, and "
-                f"name all entries of a lost machine, as in: {self._command(others)}"
+                f"several members have the name {name!r}; {NAMES_ARE_OLD}. Choose by ID, and name all entries of a "
+                f"lost machine{example}"
             )
         return members or matches
 
     def _command(self, arguments: str) -> str:
         return f"covey remove {arguments}{mesh_argument(self._options.mesh)}"
 
+    def busy(self, survey: Survey) -> list[str]:
+        """Return the names of the programs that are too busy to hear of the removal, except the removed ones."""
+        return [program.name for program in survey.absent if program.is_busy and self._may_stay(program)]
+
+    def _may_stay(self, program: AbsentMember) -> bool:
+        return not (program.is_lost or is_program_of(program, self.removed))
+
     def unasked(self) -> list[Entry]:
-        """Return the members that are not running, and may have paired a former member again.
+        """Return the members that have not answered, and may have paired a former member again.
 
         An entry passes only the removals that its inviter knew, so a member that has not heard of them is harmless.
         """
@@ -100,8 +114,8 @@ class Plan:
         if survey.unlisted and not cuts_off_unlisted:
             raise _refusal(
                 f"these programs are not listed, and would be cut off: {describe_programs(survey.unlisted)}. "
-                "Pair their machines with this version of covey, or add --unlisted. A container that mounts only a "
-                "member's secret follows that file, so --unlisted is right for it"
+                f"Pair the machines that are to stay, {SYSTEM_HINT}, or add --unlisted. That is right for the programs "
+                "of a lost machine, and for a container that mounts only a member's secret, which follows that file"
             )
 
     def _hosts_of_removed(self) -> set[str]:
@@ -128,7 +142,7 @@ class Plan:
         survey = self._survey
         yield f"to be removed: {', '.join(map(_full_name, self.removed))}"
         yield f"staying: {self.names(self.staying)}"
-        yield "any other machine is cut off too, and may admit the removed one until it is paired again"
+        yield "a machine that is in neither line is cut off, and may admit the removed one until it is paired again"
         gone = {entry.id for entry in self.removed}
         if invited := [entry for entry in self.staying if entry.inviter in gone]:
             yield f"invited by a machine that is being removed, and staying: {self.names(invited)}"
@@ -146,12 +160,11 @@ class Plan:
             yield f"the membership in {folder} is not listed, and keeps its secret until you pair it again"
         if brokers := [peer for peer in survey.node.peers() if HEADER_MQTT in peer.headers]:
             yield f"brokers whose MQTT and HTTP clients are disconnected: {describe_programs(brokers)}"
-        if incomplete := incomplete_text(survey.node):
+        if incomplete := incomplete_text(survey.node, self._may_stay):
             yield incomplete
         password = f"covey mqtt password NAME{mesh_argument(self._options.mesh)}"
         yield f"calls that are running fail, and MQTT and HTTP clients need new passwords: {password}"
-        yield "programs with a copy of the secret, as by LoadCredential=, need the new file and a restart"
-        yield "if a removed machine knew the token of a status page, delete that token's file"
+        yield "renew by hand: copies of the secret, and tokens of status pages that a removed machine knew"
 
     def _neighbours(self) -> list[Entry]:
         """Return the members that stay, but are probably other accounts of a machine that is being removed."""

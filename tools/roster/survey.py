@@ -25,6 +25,7 @@ from covey.tools.options import MeshOptions, mesh_argument
 from covey.tools.pairing.listing import SYSTEM_HINT, refuse_if_removed
 
 if TYPE_CHECKING:
+    from covey.mesh.members.interface import AbsentMember
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
 
@@ -32,6 +33,7 @@ _LISTENING_TIME = 1.0
 """Seconds in which members with a newer secret answer. They are no peers, so discovery does not wait for them."""
 _COMPARISON_TIME = 3.0
 """Seconds without any answer after which the peers that do not compare their lists are passed over."""
+NOT_RUNNING = "not running"
 HERE = "this machine"
 """Stands for every address of this machine."""
 
@@ -42,6 +44,7 @@ class Survey:
     Attributes:
         programs: the peers of each member, by the ID of its entry.
         unlisted: the peers that have the secret, but no entry in this list.
+        absent: the programs that exist, but have not answered.
     """
 
     def __init__(self, node: Node, listing: Listing) -> None:
@@ -50,8 +53,12 @@ class Survey:
         self.programs: dict[bytes, list[Peer]] = {id_: [] for id_ in listing.roster.members}
         self.unlisted: list[Peer] = []
         by_short_id = {short(id_): peers for id_, peers in self.programs.items()}
-        for peer in node.peers():
+        attendance = inspector_of(node).attendance()
+        for peer in attendance.peers:
             by_short_id.get(announced_id(peer.headers), self.unlisted).append(peer)
+        self.absent = attendance.absent
+        has_unidentified = any(_id_of(program) not in by_short_id for program in self.absent)
+        self._is_partial = attendance.is_partial or has_unidentified
 
     @property
     def members(self) -> list[Entry]:
@@ -64,6 +71,31 @@ class Survey:
         if entry.id == self.listing.id:
             hosts.add(HERE)
         return sorted(hosts)
+
+    def activity(self, entry: Entry) -> str:
+        """Return `running`, or else the `silent_state` of a member."""
+        if self.hosts(entry):
+            return "running"
+        absent = [program for program in self.absent if is_program_of(program, [entry])]
+        return silent_state(absent, is_partial=self._is_partial)
+
+
+def is_program_of(program: AbsentMember, entries: Iterable[Entry]) -> bool:
+    """Whether an absent program has announced that it belongs to one of these entries."""
+    return any(short(entry.id) == _id_of(program) for entry in entries)
+
+
+def _id_of(program: AbsentMember) -> str:
+    return announced_id(program.advertisement.headers)
+
+
+def silent_state(absent: Sequence[AbsentMember], *, is_partial: bool) -> str:
+    """Return the state of a machine that has no peer, given its absent programs and whether some may be unknown."""
+    if any(program.is_busy and program.is_certain for program in absent):
+        return "busy"
+    if absent:
+        return "not answering"
+    return "unknown" if is_partial else NOT_RUNNING
 
 
 def listed_node(options: MeshOptions, *, advice: str = "") -> Node:

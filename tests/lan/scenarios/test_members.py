@@ -44,7 +44,7 @@ class Machine:
         inviting = await self.start("invite", "--json")
         code = (await inviting.read_json())["codes"][0]
         joined = await other.run("join", code, "--name", other.name, *options)
-        await inviting.wait()
+        self.invitation = await inviting.finish()
         return joined
 
     async def serve(self):
@@ -102,8 +102,9 @@ async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     assert await spare.may_call(cellar)
     assert all(member["is_current"] for member in await office.members())
 
-    for words in (["members"], ["status"], ["invite"], ["mqtt", "password", "plug"]):
+    for words in (["members"], ["status"], ["invite"], ["mqtt", "password", "plug"], ["peers"], ["doctor"]):
         done = await laptop.run(*words)
+        assert (done.output + done.errors).count("covey invite") == 1, done
         assert "this machine was removed" in done.output + done.errors
     assert not await laptop.may_call(cellar, 1)
     assert (await cellar.invite(laptop)).status == 0
@@ -183,6 +184,23 @@ async def test_pairing_again_does_not_hide_the_machines_membership(paired, tmp_p
     assert await cellar.may_call(office)
 
 
+async def test_a_reinstalled_machine_is_told_from_its_dead_entry(paired):
+    office, cellar = await paired("office", "cellar")
+    (dead,) = (member["id"] for member in await office.members() if member["name"] == "cellar")
+    shutil.rmtree(cellar.folder)
+    await office.invite(cellar)
+    assert f"covey remove {dead}" in office.invitation.errors
+    await cellar.serve()
+    assert await office.may_call(cellar)
+
+    refused = await office.run("remove", "cellar")
+    assert refused.status == 2
+    assert f"running at {cellar.host.address}" in refused.errors
+    assert refused.errors.partition("not running: covey remove ")[2].partition(" (see")[0].split() == [dead]
+    removal = await office.run("remove", dead)
+    assert (removal.status, f"{dead}) is removed" in removal.output) == (0, True)
+
+
 async def test_a_repeated_removal_promises_no_more_than_it_knows(paired):
     office, cellar, laptop = await paired("office", "cellar", "laptop")
     for _ in range(2):
@@ -220,7 +238,9 @@ async def test_a_removal_that_cannot_work_changes_nothing(paired, tmp_path):
         return done.errors
 
     assert "own entry" in await refusal(cellar, "cellar")
-    assert "covey invite --new --replace" in await refusal(office, "tablet")
+    unknown = await refusal(office, "tablet")
+    assert "names date from the pairing" in unknown
+    assert any(row.startswith("laptop") and row.endswith("not running") for row in unknown.splitlines())
 
     laptop.variables["COVEY_SEED"] = office.variables["COVEY_SEED"] = laptop.host.address
     await laptop.serve()

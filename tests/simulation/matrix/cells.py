@@ -15,6 +15,7 @@ import covey
 from covey.security.trust.authority import Authority
 from covey.system.threads import in_thread
 from tests.mesh.key_helpers import CertificateAuthority
+from tests.security.roster.helpers import mesh_of, save
 from tests.simulation import World
 from tests.simulation.world.loop import PROCESS
 
@@ -22,6 +23,8 @@ from . import roles
 from .mdns import MdnsModel
 from .rows import BUSY_STATES, ROWS, STATES
 
+_MACHINES = ("job", "worker", "idle", "laptop")
+"""The machines of a paired mesh. The laptop is off."""
 _TWIN_BLOCK = 4.0
 _LONGEST_DEATH = 70
 """Seconds within which a subscriber notices that the job has died."""
@@ -57,7 +60,7 @@ class Outcome(NamedTuple):
 def keys():
     for name, row in ROWS.items():
         for who, state, meeting in product(row.who, row.states, row.meetings):
-            for company, trust in product(_companies(row, who, state), ("secret", "authority")):
+            for company, trust in product(_companies(row, who, state), row.trusts):
                 yield Key(name, who, state, meeting, company, trust)
 
 
@@ -88,7 +91,7 @@ def play(key, seed=0, *, shows_log=False):
             outcome = cell.world.run(lambda _: cell.play(), time_limit=400)
         finally:
             log.setLevel(level)
-    assert not cell.world.errors
+    assert not cell.world.errors, cell.world.errors
     return outcome
 
 
@@ -127,6 +130,9 @@ class Cell(logging.Handler):
         self._is_acting = False
         self._secret = None
         self._authority = None
+        if self._row.is_paired:
+            listings = zip(_MACHINES, mesh_of(*_MACHINES), strict=True)
+            self._secret_files = {name: save(listing, folder / "paired" / name) for name, listing in listings}
 
     def emit(self, record):
         process = PROCESS.get()
@@ -201,6 +207,8 @@ class Cell(logging.Handler):
     def options(self, name):
         """Return the options of a member's node."""
         discovery = {"discover": ("beacon", "mdns")}
+        if self._key.trust == "secret" and self._row.is_paired:
+            return {"secret": covey.Secret.load(self._secret_files[name]), **discovery}
         if self._key.trust == "secret":
             self._secret = self._secret or covey.Secret.generate()
             return {"secret": self._secret, **discovery}
@@ -208,6 +216,11 @@ class Cell(logging.Handler):
         if not (self.folder / name).exists():
             self._authority.member(name, seconds=86400)
         return {"trust": Authority(self.folder / name), **discovery}
+
+    @property
+    def is_undetectable(self):
+        """Whether a new node cannot tell the worker from a machine that is off, because nobody speaks for it."""
+        return self._key.state in ("stop", "cable") and self._key.company == "two"
 
     def begin_state(self):
         victim = self._victim

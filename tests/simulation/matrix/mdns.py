@@ -32,6 +32,11 @@ class MdnsModel:
         self._sources.remove(self)
         self._task.cancel()
 
+    def reread(self):
+        """Do nothing, because the model's records are not sealed."""
+
+    rekey = reread
+
     async def _run(self):
         for pause, step in _STEPS:
             await asyncio.sleep(pause)

@@ -3,12 +3,15 @@
 import asyncio
 import contextlib
 import io
+import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
 import covey
-from covey.tools.commands import pub
+from covey.tools.commands import members, pub, remove
+from covey.tools.roster.certified_survey import survey_with
+from covey.util import timeouts
 from tests.simulation.commands import run_command
 
 from . import roles
@@ -28,6 +31,7 @@ class Row:
         is_for_all: whether the operation needs a twin too.
         is_lossless: whether the manual promises that a busy member "is late, but loses nothing".
         is_command: whether the operation starts its own node, and so gets a host instead.
+        is_paired: whether the members with a secret have a list of members.
         begins_state: whether the operation decides when the state begins.
         start: the seconds into the state at which a new job starts.
     """
@@ -37,9 +41,11 @@ class Row:
     who: tuple = ("needed", "other")
     states: tuple = tuple(STATES)
     meetings: tuple = ("met", "new")
+    trusts: tuple = ("secret", "authority")
     is_for_all: bool = False
     is_lossless: bool = False
     is_command: bool = False
+    is_paired: bool = False
     begins_state: bool = False
     start: float = 2.0
 
@@ -335,3 +341,53 @@ async def send_files(cell, node):
     results = await covey.send_files(node, cell.folder / "model")
     cell.reports += [f"{one.machine}: {one.error}" for one in results if one.outcome == "failed"]
     return all((cell.folder / f"inbox-{name}" / "model").exists() for name in cell.wanted)
+
+
+# -- the list of members
+
+_LIST_COMMAND = {
+    "who": ("needed",),
+    "meetings": ("new",),
+    "trusts": ("secret",),
+    "is_command": True,
+    "is_paired": True,
+}
+
+
+@row(roles.idle, **_LIST_COMMAND)
+async def covey_members(cell, host):
+    _, records, _ = await _run_for_json(cell, host, members)
+    states = {record["name"]: record["state"] for record in records}
+    is_seen = states["worker"] != "not running" or cell.is_undetectable
+    return is_seen and states["laptop"] == "not running"
+
+
+@row(roles.idle, who=("needed",), meetings=("new",), trusts=("authority",))
+async def certified_members(cell, node):
+    seen = await survey_with(node, timeouts.Default(2))
+    return seen.activity(cell.worker.node.public_key) != "not running" or cell.is_undetectable
+
+
+@row(roles.idle, **_LIST_COMMAND)
+async def covey_remove(cell, host):
+    """Remove the worker's machine, and all others that are off."""
+    off = ("laptop",) if "idle" in cell.world.hosts else ("laptop", "idle")
+    status, _, errors = await _run_for_json(cell, host, remove, "--yes", "worker", *off)
+    return status == 0 and "missing" not in errors
+
+
+@row(roles.idle, **_LIST_COMMAND)
+async def covey_remove_another(cell, host):
+    _, (report,), _ = await _run_for_json(cell, host, remove, "--yes", "laptop")
+    cell.reports += [f"still admitted by {entry['name']}" for entry in report["still_admitted_by"]]
+    return "worker" in [entry["name"] for entry in report["stored_by"]]
+
+
+async def _run_for_json(cell, host, module, *arguments):
+    """Return a command's status, its records and its standard error."""
+    with (
+        contextlib.redirect_stdout(io.StringIO()) as output,
+        contextlib.redirect_stderr(io.StringIO()) as errors,
+    ):
+        status = await run_command(host, module, *arguments, "--json", **cell.options("job"))
+    return status, [json.loads(line) for line in output.getvalue().splitlines()], errors.getvalue()

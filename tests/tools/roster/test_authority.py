@@ -6,6 +6,7 @@ import shlex
 import shutil
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from covey import blocking
 from covey.security.passphrase import Cost
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
+from covey.security.trust.node_ids import make_id
 from covey.tools.roster import authority
 from covey.tools.roster.certified_survey import survey
 from tests.tools.commands import test_join
@@ -87,16 +89,22 @@ def test_a_removal_that_no_other_machine_has_heard_fails(covey, lab):
     assert states(covey) == ["revoked", "valid", "valid"]
 
 
-def test_a_removal_that_a_busy_program_has_not_heard_fails(covey, lab, monkeypatch):
+@pytest.mark.parametrize(("machine", "status"), [("cellar", 1), ("laptop", 0)])
+def test_a_busy_program_fails_a_removal_only_if_its_machine_stays(covey, lab, monkeypatch, machine, status):
     def survey_with_busy_program(*arguments, **options):
-        return replace(survey(*arguments, **options), missing="'solver' is busy")
+        seen = survey(*arguments, **options)
+        return replace(seen, attendance=replace(seen.attendance, absent=[busy]))
 
     join_this_machine(covey)
     join(covey, "cellar")
     join(covey, "laptop")
     monkeypatch.setattr(authority, "survey", survey_with_busy_program)
+    uuid = make_id(Authority(machine).keys.public_bytes, bytes(9))
+    busy = SimpleNamespace(uuid=uuid, is_busy=True, reason="'solver' is busy")
     with node_of("cellar"):
-        assert "lack the revocation: 'solver' is busy" in covey("remove", "laptop", status=1).errors
+        done = covey("remove", "laptop", status=status)
+    assert ("lack the revocation: 'solver' is busy" in done.errors) == bool(status)
+    assert done.output.startswith("laptop is removed")
 
 
 @pytest.mark.parametrize("is_running", [False, True])
@@ -142,7 +150,9 @@ def test_a_passphrase_in_a_pipe_is_read_once(covey, tmp_path):
 def test_nobody_is_removed_by_an_unclear_or_declined_request(covey, lab, monkeypatch):
     for folder in ("old", "new"):
         join(covey, folder, "--name", "laptop")
-    assert "no member has the name" in covey("remove", "tablet", status=2).errors
+    errors = covey("remove", "tablet", status=2).errors
+    assert "no member has the name" in errors
+    assert [line.split()[0] for line in errors.splitlines()[:3]] == ["NAME", "laptop", "laptop"]
     errors = covey("remove", "laptop", status=2).errors
     chosen = errors.partition("name all those of a lost machine: ")[2][:8]
     assert (
