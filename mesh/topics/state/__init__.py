@@ -1,7 +1,11 @@
 """Decides which value of a topic is current: kept and stored values, last words and deletions.
 
 Plain messages need none of this. `current.py` has the rule that all readers share, and `ledger.py` applies it to a
-subscription.
+subscription. `releases.py` ends a program's own value after a deletion. For reads, `coverage.py` compares the patterns
+of keepers, and `retained_topics.py` remembers which topics have a keeper to wait for.
+
+The parts that need a connection or a subscription are in the layers above: `retainer.py` and `authors.py`, the keepers'
+answers in `publishing/`, and reads and last words in `subscribing/`.
 
 `docs/internals/ordering.md` lists every rule with its reason and its file.
 

@@ -13,10 +13,6 @@ if TYPE_CHECKING:
     from ..pattern import TopicPattern
     from ..state.named_holders import NamedHolders
 
-RETURN_TIME = 4.0
-"""Seconds for which reads expect a node that is restarting, or is about to load a new secret. This is less than their
-default timeout, so that a node that never returns causes no error."""
-
 
 class StreamState(enum.Enum):
     """The state of one subscription at one publisher.

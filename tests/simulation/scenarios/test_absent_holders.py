@@ -7,7 +7,7 @@ import pytest
 
 from covey import IncompleteResult, OptionError
 from covey.mesh.headers import HEADER_BRIDGE
-from covey.mesh.topics.subscribing import retained_topics
+from covey.mesh.topics.state import retained_topics
 from covey.tools.commands import clear, get, pub
 from tests.simulation import simulated
 from tests.waiting import until

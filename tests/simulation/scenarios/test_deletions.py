@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from covey import OptionError
-from covey.mesh.topics.releases import Releases
+from covey.mesh.topics.state.releases import Releases
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import Guest, OpenAccess

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from covey.mesh.topics.subscribing import retained_topics
-from covey.mesh.topics.subscribing.retained_topics import KEEPER, RetainedTopics
+from covey.mesh.topics.state import retained_topics
+from covey.mesh.topics.state.retained_topics import KEEPER, RetainedTopics
 from tests.waiting import until
 
 

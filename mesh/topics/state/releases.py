@@ -7,10 +7,10 @@ from uuid import UUID
 
 from covey.errors import IncompleteResult
 
-from .message import TopicMessage
-from .pattern import pattern_for
-from .state.current import is_newer
-from .state.marks import is_kept_by_broker, is_kept_by_sender
+from ..message import TopicMessage
+from ..pattern import pattern_for
+from .current import is_newer
+from .marks import is_kept_by_broker, is_kept_by_sender
 
 _LOOKUP_TIME = 1.0
 """Seconds for which one lookup waits for silent nodes. The asking node waits meanwhile."""

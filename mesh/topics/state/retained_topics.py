@@ -25,7 +25,7 @@ from covey.util.bounded import BoundedTable
 from covey.util.native import native, start_thread
 
 from ..pattern import TopicPattern
-from .state import RETURN_TIME
+from .dates import RETURN_TIME
 
 KEEPER: Final = "keeper"
 """The holder of a value that was written with `Node.retain`."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from .pattern import TopicPattern
+from ..pattern import TopicPattern
 
 
 def covers(wide: TopicPattern, narrow: TopicPattern) -> bool:
