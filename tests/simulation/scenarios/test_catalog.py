@@ -84,8 +84,8 @@ async def test_a_new_node_finds_the_port_of_a_suspended_agent(world, failures, h
 @simulated
 async def test_only_dns_warns_of_machines_with_one_name(world, caplog, serves_dns):
     lan = world.link()
-    for _ in range(2):
-        await start_agent(world.host("pi", lan))
+    for name in ("pi", "PI"):
+        await start_agent(world.host(name, lan))
     client = await world.host("desktop", lan).start_node()
     await client.run(client.node.find(""))
     if serves_dns:
