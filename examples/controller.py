@@ -9,31 +9,28 @@ Either may start first, and neither needs an address.
 import covey
 
 
-def properties(instance):
-    return dict(tag.split("=", 1) for tag in instance.tags if "=" in tag)
-
-
-def label(instance):
-    found = properties(instance)
-    return f"{found.get('name')} ({found.get('model')}) at {instance}"
+def describe(instance):
+    """Return a line about an instrument. A real controller would connect to instance.address and instance.port."""
+    found = instance.properties
+    is_usable = instance.state in ("up", "hidden") and instance.addresses
+    state = found.get("state") if is_usable else instance.reason or instance.state
+    return f"{found.get('serial')} ({found.get('model')}) at {instance}: {state}"
 
 
 async def main():
     instruments = {}
-    async with covey.Node() as node:
+    async with covey.Node(mesh="acme-instruments", trust="open") as node:
         # Each list is complete, so comparing it with the previous one shows what has happened.
-        async for instances in node.follow("instrument"):
+        async for instances in node.follow("instrument", unhealthy=True):
             previous = instruments
-            instruments = {(instance.node, instance.port): instance for instance in instances}
-            for key in previous.keys() - instruments.keys():
-                print(f"left:    {label(previous[key])}", flush=True)
-            for key, instance in instruments.items():
-                state = properties(instance).get("state")
-                if key not in previous:
-                    # A real controller would now connect to instance.address and instance.port.
-                    print(f"arrived: {label(instance)}: {state}", flush=True)
-                elif (instance.address, instance.tags) != (previous[key].address, previous[key].tags):
-                    print(f"changed: {label(instance)}: {state}", flush=True)
+            instruments = {instance.properties.get("serial"): describe(instance) for instance in instances}
+            for serial in previous.keys() - instruments.keys():
+                print(f"left:    {serial}", flush=True)
+            for serial, line in instruments.items():
+                if serial not in previous:
+                    print(f"arrived: {line}", flush=True)
+                elif line != previous[serial]:
+                    print(f"changed: {line}", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
-"""The controller of the examples follows instruments on other hosts."""
+"""The controller of the examples, and the application of "Ship a device", follow instruments on other hosts."""
 
+import ast
 import asyncio
 import re
 import sys
@@ -8,26 +9,27 @@ from pathlib import Path
 import pytest
 
 import covey
+from tests.lan.scenarios.test_misaddressed_devices import ADDRESSES, misaddress
+from tests.waiting import until
 
 pytestmark = pytest.mark.lan
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 
 
-async def test_the_controller_sees_instruments_arrive_change_and_leave(lan, tmp_path):
+async def test_the_controller_sees_instruments_arrive_change_and_leave(lan):
     desk, bench, rack = lan(3).hosts
-    covey.Secret.generate().save(tmp_path / "secret")
 
     async def start(host, name, *arguments):
-        command = [sys.executable, str(EXAMPLES / name), *arguments]
-        return await host.start(command, env={"COVEY_SECRET_FILE": str(tmp_path / "secret")})
+        return await host.start([sys.executable, str(EXAMPLES / name), *arguments])
 
     scope = await start(bench, "instrument.py", "scope-1", "DS1054")
     controller = await start(desk, "controller.py")
-    arrival = await controller.readline()
+    while not (arrival := await controller.readline()).endswith("idle"):
+        pass  # A new port is down until its first check has passed.
     port = int(re.search(r":(\d+):", arrival)[1])
     label = f"scope-1 (DS1054) at {bench.address}:{port}"
-    assert arrival == f"arrived: {label}: idle"
+    assert arrival.endswith(f": {label}: idle")
 
     with desk.inside():
         reader, writer = await asyncio.open_connection(bench.address, port)
@@ -40,7 +42,27 @@ async def test_the_controller_sees_instruments_arrive_change_and_leave(lan, tmp_
     supply = await start(rack, "instrument.py", "supply-1", "DP832")
     await controller.read_until(f"arrived: supply-1 (DP832) at {rack.address}:")
     scope.terminate()
-    await controller.read_until(f"left:    {label}")
+    await controller.read_until("left:    scope-1")
     supply.kill()
     await controller.read_until("left:    supply-1")
     assert "Traceback" not in controller.errors() + scope.errors()
+
+
+async def test_the_guides_application_reaches_its_devices_and_dns_sd_lists_them(lan):
+    page = (EXAMPLES.parent / "docs" / "discovery.md").read_text(encoding="utf-8")
+    device, application, longer = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:3]
+    network = lan(["desktop", "normal", "factory"])
+    misaddress(network, {"factory": ADDRESSES["factory"]})
+    joining = f"    fingerprint = 'f' * 240\n    {longer}    while True:"
+    await network["normal"].start([sys.executable, "-c", device.replace("    while True:", joining), "A1"])
+    await network["factory"].start([sys.executable, "-c", device, "B2"])
+
+    listing = await network["desktop"].start([sys.executable, "-c", application])
+    while ast.literal_eval(await listing.readline()) != {"A1": "ready", "B2": "ready"}:
+        pass
+    with network["desktop"].inside():
+        async with covey.Node(mesh="acme-instruments", trust="open") as node:
+            (found,) = await node.find("instrument", tags={"fingerprint": "f" * 240}, count=1)
+            assert found.properties["serial"] == "A1"
+        async with covey.browse("_acme._tcp") as events:
+            await until(lambda: {one.properties["serial"] for one in events.services} == {b"A1", b"B2"})
