@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from .node import Node
     from .peer import Peer
     from .roster.keeper import RosterKeeper
+    from .topics.publishing.publication import Publication
     from .trust_mode import Trust
 
 _LAST_ARRIVALS = 0.3
@@ -191,6 +192,35 @@ class Inspector:
         """Return the name, the addresses and the maintenance of this machine, which are followed from first use."""
         return self._runtime.start_machine()
 
+    # -- publishing
+
     def authorize_publishing(self, topic: str) -> None:
         """Raise PermissionDenied if this node's certificate does not permit it to publish on a topic."""
         self._runtime.enforcer.authorize("publish", topic)
+
+    def expect_only_subscribers(self, topic: str) -> None:
+        """Stop waiting for silent members that do not subscribe to a topic."""
+        self._discovery.expect_only_subscribers(topic)
+
+    async def wait_for_subscribers(self, wait: float) -> None:
+        """Wait up to `wait` seconds for the other nodes, and for all subscribers among them to connect."""
+        with suppress(TimeoutError):
+            async with self._discovery.timeout(wait):
+                # This announces the publisher, so subscribers connect meanwhile.
+                await self._node.wait_for_listeners()
+                await self.wait_until_found(wait)
+                await self._node.wait_for_listeners()
+
+    async def reach_before_publishing(self, topic: str) -> None:
+        """Wait for the busy subscribers of a topic now, instead of when the node leaves."""
+        await self._runtime.shutdown.reach_before_publishing(topic)
+
+    @property
+    def publication(self) -> Publication:
+        """The node's publisher, whose counters stay readable after the node has left."""
+        return self._runtime.topics.publication
+
+    @property
+    def missed_when_leaving(self) -> list[str]:
+        """The names of the subscribers that the node has given up. It is complete once the node has left."""
+        return self._runtime.shutdown.missed

@@ -47,7 +47,7 @@ class MemberRecord(Value, array_like=True):
     """The number of removals in the list."""
     tie: bytes
     secret: str
-    """The text of the secret's file. On a removed machine, it is a random secret that no other machine has."""
+    """The text of the secret's file. On a removed machine, it is a secret that no other machine has."""
     current: tuple[bytes, ...]
     """That secret and its successor."""
     retired: tuple[bytes, ...]

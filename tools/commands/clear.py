@@ -8,7 +8,7 @@ import click
 
 from covey.errors import IncompleteResult, NotStored, OptionError, PermissionDenied
 from covey.tools.advice import printable
-from covey.tools.nodes import failure_text, open_node, require_publish_permission
+from covey.tools.nodes import failure_text, inspector_of, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -40,7 +40,7 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
     async def clear() -> int:
         problem = ""
         async with node:
-            require_publish_permission(node, topic)
+            inspector_of(node).authorize_publishing(topic)
             await wait_for_subscribers(node, wait)
             # Keepers name a silent writer only for as long as its value is current.
             _, earlier_silence = await _find_holders(node, topic)

@@ -44,7 +44,7 @@ class OutdatedInviter(CoveyError):
 
 
 def refuse_if_removed(secret: Secret, mesh: str) -> None:
-    """Raise CoveyError if a secret is the random one of a removed machine."""
+    """Raise CoveyError if a secret belongs to a removed machine."""
     if secret.member is not None and not secret.member.is_member:
         raise CoveyError(removal_advice(mesh, secret.path))
 

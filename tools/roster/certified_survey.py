@@ -86,7 +86,7 @@ async def survey_with(node: Node, wait: float, *, stay: float = 0.0) -> Survey:
     for peer in (await inspector.find_members(wait, at_least=chosen_wait)).peers:
         peers[peer.public_key or b""].append(peer)
     await asyncio.sleep(stay)
-    trust = node._config.trust
+    trust = inspector.trust
     assert trust is not None
     assert node.public_key is not None
     revocations = RevocationList.decode(trust.list_data)

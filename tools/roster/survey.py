@@ -12,7 +12,7 @@ import click
 
 from covey.endpoint import without_port
 from covey.errors import CoveyError
-from covey.mesh.pairing import belongs_to_machine, invite_command
+from covey.mesh.pairing import belongs_to_machine, invite_command, removal_advice
 from covey.mesh.roster.host import short
 from covey.mesh.roster.keeper import RosterKeeper, announced_id
 from covey.security.member_files import SecretSource, find_store, system_store
@@ -131,6 +131,9 @@ def listed_node(options: MeshOptions, *, advice: str = "") -> Node:
     refuse_if_removed(secret, options.mesh)
     # While the members change secrets, they refuse each other's handshakes, which is no news to the user.
     logging.getLogger("covey.mesh.trust.authorization").disabled = True
+    # A command that learns of this machine's removal fails with the same advice that its node would log.
+    removal = removal_advice(options.mesh, secret.path)
+    logging.getLogger("covey.mesh.roster.keeper").addFilter(lambda record: record.getMessage() != removal)
     return node
 
 

@@ -90,6 +90,7 @@ async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     office, cellar, spare, laptop = await paired("office", "cellar", "spare", "laptop")
     await cellar.serve()
     assert await office.may_call(cellar)
+    outdated_code = (await (await spare.start("invite", "--json")).read_json())["codes"][0]
     removal = await office.run("remove", "laptop", "--json")
     assert removal.status == 0, removal.errors
     assert [member["name"] for member in json.loads(removal.output)["still_admitted_by"]] == ["spare"]
@@ -97,7 +98,7 @@ async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     again = await office.run("remove", "laptop")
     assert (again.status, "already removed: laptop" in again.errors) == (0, True)
 
-    refused = await spare.invite(cellar, "--replace")
+    refused = await cellar.run("join", outdated_code, "--replace")
     assert (refused.status, "has missed a change" in refused.errors) == (2, True)
     assert await spare.may_call(cellar)
     assert all(member["is_current"] for member in await office.members())
