@@ -371,21 +371,18 @@ class ListedMembers:
         """Like `own_topics`, but leave out the topics that have had no message or deletion since a loop time."""
         if not self._connections.is_open:
             return self._planned_topics
-        published = self._connections.topics.publication.batcher
-        published.log.flush()
-        timestamp = published.now() - 1e9 * (self._connections.clock() - since)
-        topics = published.topics.values()
-        recent = (topic.name for topic in topics if max(topic.last_time, topic.last_unkept_time) > timestamp)
+        recent = self._connections.topics.publication.recent_topics(self._connections.clock() - since)
         return self._planned_topics.union(recent)
 
     def own_topics(self) -> Collection[str] | None:
         """Return the topics that this node has published or is about to; None if not all are known any more."""
         if not self._connections.is_open:
             return self._planned_topics
-        published = self._connections.topics.publication.batcher
-        if published.has_evicted:
+        publication = self._connections.topics.publication
+        if publication.has_evicted_topics:
             return None
-        return self._planned_topics.union(published.topics) if self._planned_topics else published.topics
+        published = publication.topic_names()
+        return self._planned_topics.union(published) if self._planned_topics else published
 
     def _rule_out(self, uuid: UUID) -> None:
         self._census.forget(uuid)

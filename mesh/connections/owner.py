@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from ..events import AnyEvent
     from ..peer import Peer
     from ..roster.keeper import RosterKeeper
-    from ..topics.manager import Topics
     from ..zre.identity import OwnNode
     from .listener import PeerListener
+    from .topics import NodeTopics
 
 
 class AnnouncementChecks(Protocol):
@@ -51,7 +51,7 @@ class Owner(Protocol):
     def new_announcer(self, listener: AnnouncementListener) -> Announcer:
         """Return the announcer for the node's security mode."""
 
-    def prepare_connections(self) -> tuple[PeerListener, Topics, OwnNode]:
+    def prepare_connections(self) -> tuple[PeerListener, NodeTopics, OwnNode]:
         """Return the listening sockets, the topics and this node's description for the first connection."""
 
     def connections_opened(self) -> None:

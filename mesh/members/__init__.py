@@ -8,5 +8,6 @@
 | `reach.py` | the same, until the members that its messages are meant for have connected |
 | `last_look.py` | the same, if it has published and met no other machine |
 
-In the other direction, membership knows only the `Owner` of `connections/owner.py`.
+In the other direction, membership knows only the `Owner` of `connections/owner.py`, and the protocols of
+`connections/topics.py`.
 """

@@ -28,8 +28,7 @@ if TYPE_CHECKING:
     from covey.security.mechanism import Security
     from covey.transports.transport import StreamTransport
 
-    from ..topics.host import ServiceCounters
-    from ..topics.manager import Topics
+    from ..connections.topics import NodeTopics
     from .last_look import LastLook
 
 
@@ -40,7 +39,6 @@ class MembersForTopics:
         uuid: identifies the node to publishers and subscribers.
         multicast: the node's `multicast` option.
         is_protected: whether the node's traffic must be encrypted.
-        service_counters: returns the counters of the node's services, for traffic reports.
     """
 
     def __init__(
@@ -50,7 +48,6 @@ class MembersForTopics:
         *,
         look: LastLook,
         entered_at: Callable[[], float],
-        service_counters: Callable[[], list[ServiceCounters]],
         on_tampering: Callable[[str, str], None],
     ) -> None:
         self.config = connections.config
@@ -64,7 +61,6 @@ class MembersForTopics:
         self.discovery = discovery
         self._absent = discovery.absent
         self._look = look
-        self.service_counters = service_counters
         self._on_tampering = on_tampering
         """Called with the source and a description of forged traffic."""
         self.multicast = connections.config.multicast
@@ -443,7 +439,7 @@ class TopicDatagrams(TopicsListener):
 
     # ruff: noqa: D102
 
-    def __init__(self, topics: Topics) -> None:
+    def __init__(self, topics: NodeTopics) -> None:
         self._topics = topics
 
     def offer(self, uuid: UUID, room: int) -> bytes | None:

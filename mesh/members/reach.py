@@ -72,15 +72,14 @@ class Subscribers:
         )
 
         self._owed = self._publication.owed_topics()
-        socket = self._publication.socket
-        pauses = Pauses(socket.changed, _FIRST_PAUSE)
+        pauses = Pauses(self._publication.changed, _FIRST_PAUSE)
 
         def find() -> dict[UUID, bool]:
             lacking = self._lacking(is_patient=is_patient, is_reliable=is_reliable)
             return {uuid: is_needed for uuid, is_needed in lacking.items() if uuid not in self._given_up}
 
         async def pause(awaited: Collection[UUID], deadline: float) -> None:
-            await pauses.next(deadline, socket.recipients.connecting(awaited))
+            await pauses.next(deadline, self._publication.connecting(awaited))
 
         def excuses(uuid: UUID, since: float) -> bool:
             return is_patient and self._is_likely(uuid) and self._excuses(uuid, since)
@@ -128,8 +127,7 @@ class Subscribers:
 
     def _is_likely(self, uuid: UUID) -> bool:
         """Return whether messages wait for a solicited peer, or its announced prefixes match a topic."""
-        session = self._publication.socket.recipients.sessions.get(uuid)
-        if session is not None and session.solicited_at and session.patterns_with_messages():
+        if self._publication.holds_messages_for(uuid):
             return True
         record = self._table.peers[uuid]
         return not record.has_no_subscriptions and announces_match(record.announced_prefixes, self._topics())
@@ -140,7 +138,7 @@ class Subscribers:
         return may_match(digests_of(record.announced_prefixes), self._topics())
 
     def _topics(self) -> Collection[str]:
-        return self._discovery.own_topics() or self._publication.batcher.topics
+        return self._discovery.own_topics() or self._publication.topic_names()
 
     def warn(self, since: float) -> None:
         """Settle who has missed the messages of a node that began to leave at a loop time, and name those."""

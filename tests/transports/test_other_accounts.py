@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 import covey
-from covey.mesh.topics.wire import nearby_name
+from covey.mesh.headers import nearby_name
 from covey.messaging.events import HandshakeFailure, HandshakeSucceeded
 from covey.system.interface_record import Interface
 from covey.system.memory import create_memory

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from covey.errors import AuthenticationFailed
-from covey.mesh.topics.wire import NODE_PROPERTY
+from covey.mesh.headers import NODE_PROPERTY
 from covey.mesh.trust.pinned import PinnedTrust
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.security import CurveClient

@@ -10,8 +10,8 @@ from uuid import UUID
 import pytest
 
 from covey.mesh import Node
+from covey.mesh.headers import NODE_PROPERTY
 from covey.mesh.peer import Timings
-from covey.mesh.topics.wire import NODE_PROPERTY
 from covey.mesh.trust.secret import SecretTrust
 from covey.security.commands import HELLO, make_command
 from covey.security.mechanism import AuthenticationRequest

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
+from covey.mesh.headers import NODE_PROPERTY
 from covey.mesh.internal import create_exact_only, make_multicast_only
 from covey.mesh.topics.log.frames import ReceiverReport, Status
 from covey.mesh.topics.multicast.feed import Seat
 from covey.mesh.topics.subscription import inbox_of
-from covey.mesh.topics.wire import NODE_PROPERTY
 from covey.security.trust.patterns import Patterns
 from covey.transports.multicast.group import GroupSender
 from tests.marks import further_seeds_repeat

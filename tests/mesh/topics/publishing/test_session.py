@@ -12,13 +12,13 @@ from uuid import UUID
 
 import pytest
 
+from covey.mesh.headers import nearby_name
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.log import cursor
 from covey.mesh.topics.log.multiplexer import Multiplexer
 from covey.mesh.topics.properties import WAITED, encode_properties, join
 from covey.mesh.topics.subscribing.snapshot import Collection
-from covey.mesh.topics.wire import nearby_name
 from covey.transports.stream import StreamLink
 from tests.marks import linux_only
 from tests.mesh.topics.ends import Publisher, new_reader
