@@ -15,7 +15,7 @@ from .record import PeerRecord
 from .table import PeerTable
 
 _MAX_QUERIES = 5
-"""Queries to one peer. Earlier releases never answer."""
+"""Queries to one peer. Without a limit, a peer whose answers are lost would be asked for ever."""
 _QUERY_TIME = 2.0
 """Seconds after meeting a node in which its query may still be on its way."""
 

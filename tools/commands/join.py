@@ -213,7 +213,8 @@ def request(
     if as_json:
         write_json(fields)
         return
-    # The words go to standard error, because they would prove nothing if they travelled with the request.
+    # The key's fingerprint goes to standard error, so that `> request` does not capture it. The owner compares it to
+    # detect a replaced request, which works only if the fingerprint reaches the owner by another way.
     show_fields(fields, err=True)
     write_document(REQUEST_TITLE, join_request.encode(), STANDARD_INPUT)
 
