@@ -77,8 +77,9 @@ async def count(call):
         yield number
 
 
+@pytest.mark.parametrize("trust", [None, "open"])
 async def test_no_path_of_a_node_keeper_broker_or_transfer_passes_a_cut(
-    covey_network, leaks, empty_contexts, tmp_path
+    covey_network, leaks, empty_contexts, tmp_path, trust
 ):
     async def use_every_path(text):
         await near.wait_for_service("echo", timeout=TIMEOUT)
@@ -115,7 +116,7 @@ async def test_no_path_of_a_node_keeper_broker_or_transfer_passes_a_cut(
 
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
-        near, far = await enter(covey.Node("near")), await enter(covey.Node("far"))
+        near, far = [await enter(covey.Node(name, trust=trust)) for name in ("near", "far")]
         await enter(far.serve("echo", lambda call: call.value))
         await enter(far.serve("count", count))
         await far.join("all")
