@@ -31,6 +31,7 @@ _LINK = Path("/usr/local/bin/covey")
 _RESOLVER = Path(DROP_IN)
 _CRON = Path("/etc/cron.d/covey")
 _RECEIPTS = Path("/run/covey-install")
+_AUTHORITY_INVITE = "covey invite --authority DIR"
 
 
 @click.command(short_help="Make this machine a member, and start its agent at boot.")
@@ -71,7 +72,9 @@ def command(code: str | None, mesh: str | None, *, is_new: bool, yes: bool, undo
         mesh = _new_mesh(mesh, store) if is_new else _stored_mesh(mesh, store)
     _print_plan(None if code else mesh)
     if code and (commands := checks.firewall_commands()):
-        write_line("This machine's firewall blocks covey, and may stop the pairing. To open it, run:")
+        write_line(
+            "This machine's firewall may stop the pairing. To open it, run these commands, and try again:"
+        )
         write_line("\n".join(f"  {line}" for line in commands))
     if not yes and sys.stdin.isatty():
         click.confirm("Continue?", abort=True, err=True)
@@ -96,9 +99,7 @@ def _new_mesh(given: str | None, store: Store) -> str:
     if modes_in(store.folder(mesh)):
         raise CoveyError(f"this machine is already a member of {mesh!r}; to use that membership, omit --new")
     if other := memberships().get(mesh):
-        raise CoveyError(
-            f"--new would create a second mesh of the same name: {_invitation_advice(mesh, other)}"
-        )
+        raise CoveyError(f"--new would create a different mesh, and {_invitation_advice(mesh, other)}")
     return mesh
 
 
@@ -125,9 +126,8 @@ def _invitation_advice(mesh: str, holder: Store) -> str:
 def _print_plan(mesh: str | None) -> None:
     user = None if AGENT.exists() else invoking_account()
     files = [AGENT, JOB, TIMER, *([_RESOLVER] if _writes_resolver() else [])]
-    write_line(
-        f"This command will start the agent of {'the mesh of the code' if mesh is None else repr(mesh)}, and"
-    )
+    which = "the code's mesh" if mesh is None else repr(mesh)
+    write_line(f"This command will start the agent of {which}, and")
     write_line(f"  write {', '.join(map(str, files))}")
     write_line(f"  create, if missing, {CONFIG}, {_LINK} and the group {SYSTEM_GROUP}")
     write_line(f"  let that group read the membership{f', and add {user.name} to it' if user else ''}")
@@ -151,8 +151,7 @@ def _join(code: str, store: Store) -> str:
 
 def _install(mesh: str, store: Store) -> int:
     """Do every step that is not done yet, and return the doctor's exit status."""
-    folder = store.folder(mesh)
-    trust = modes_in(folder)[0]
+    trust = modes_in(store.folder(mesh))[0]
     group = _share(mesh, store)
     if not AGENT.exists() and (user := invoking_account()):
         units.run("usermod", "--append", "--groups", SYSTEM_GROUP, user.name)
@@ -162,26 +161,20 @@ def _install(mesh: str, store: Store) -> int:
     if not os.path.lexists(CONFIG):
         CONFIG.write_text("# The agent's tags, offers and services; see covey's docs/catalog.md.\n")
     for unit in (AGENT, JOB, TIMER):
-        units.write_marked(
-            unit, units.unit_text(unit, covey=str(_COVEY), mesh=mesh, trust=trust, group=group)
-        )
+        text = units.unit_text(unit, covey=str(_COVEY), mesh=mesh, trust=trust, group=group)
+        units.write_marked(unit, text)
     units.run("systemctl", "daemon-reload")
     units.run("systemctl", "enable", "--quiet", AGENT.name, TIMER.name)
     units.restart_if_outdated(TIMER.name, TIMER)
     # pip writes this module again with each upgrade, and a pairing may have replaced the agent's keys.
     units.restart_if_outdated(AGENT.name, AGENT, Path(__file__), *_RECEIPTS.glob("*"))
     if _writes_resolver():
-        units.write_marked(
-            _RESOLVER, f"[Resolve]\nDNS=127.0.0.1:{DNS_PORT}\nDomains=~{domain_of(mesh, None)}\n"
-        )
+        text = f"[Resolve]\nDNS=127.0.0.1:{DNS_PORT}\nDomains=~{domain_of(mesh, None)}\n"
+        units.write_marked(_RESOLVER, text)
         units.restart_if_outdated("systemd-resolved", _RESOLVER)
     if _CRON.exists():
         write_notice(f"{TIMER.name} now does the daily job of {mesh!r}, so delete its line in {_CRON}")
-    invite = (
-        f"sudo covey invite --system{mesh_argument(mesh)}"
-        if trust == "secret"
-        else "covey invite --authority DIR"
-    )
+    invite = f"sudo covey invite --system{mesh_argument(mesh)}" if trust == "secret" else _AUTHORITY_INVITE
     write_line(printable(f"The agent of {mesh!r} runs; `sudo journalctl -u {AGENT.stem}` shows its log."))
     write_line(printable(f"To add a machine, run `{invite}`, and there `sudo {_COVEY} install CODE`."))
     return subprocess.run([_COVEY, "doctor", f"--mesh={mesh}"], check=False).returncode
@@ -209,7 +202,5 @@ def _undo() -> int:
     units.run("systemctl", "daemon-reload")
     if _RESOLVER in files:
         units.run("systemctl", "try-restart", "systemd-resolved")
-    write_line(
-        f"kept {CONFIG}, {_LINK}, the group {SYSTEM_GROUP}, and the membership (sudo covey leave --system)"
-    )
+    write_line(f"kept {CONFIG}, {_LINK}, the group, and the membership (sudo covey leave --system)")
     return 0
