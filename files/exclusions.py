@@ -121,8 +121,9 @@ def _matcher_of(lines: Iterable[str]) -> Callable[[str], bool]:
     from pathspec.util import normalize_file
 
     spec = GitIgnoreSpec.from_lines(lines, backend="simple")
+    expressions = [one.regex.pattern for one in spec.patterns if one.include and one.regex]
     # A union may not repeat the name of a group.
-    excluding = [re.sub(r"\(\?P<\w+>", "(?:", one.regex.pattern) for one in spec.patterns if one.include]
+    excluding = [re.sub(r"\(\?P<\w+>", "(?:", one) for one in expressions]
     # The expressions for any depth share their beginning, so that the union looks for the slashes only once.
     tails = [one.removeprefix(_AT_ANY_DEPTH) for one in excluding if one.startswith(_AT_ANY_DEPTH)]
     branches = [

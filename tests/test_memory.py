@@ -77,6 +77,8 @@ async def calls(server, client, _folder):
                 await client.call(service, b"fail")
         with pytest.raises(TimeoutError):
             await client.call("echo", b"hang", timeout=0.02)
+        with pytest.raises(covey.CoveyError):
+            await client.call("missing", b"1", timeout=0.02)
         assert [result.error async for result in client.call_all("echo", b"1")] == [None]
 
     async with server.serve("echo", answer), server.serve("thread", in_thread):
@@ -131,6 +133,8 @@ async def http_requests(server, client, _folder):
                 ("GET", "/topics/t", None, True),
                 ("POST", "/services/echo", b"1", True),
                 ("POST", "/services/echo", b"fail", False),
+                ("POST", "/services/missing?timeout=0.02", b"1", False),
+                ("POST", "/topics/unread", b"1", True),
                 ("GET", "/topics/missing", None, False),
             ):
                 async with session.request(method, path, data=data) as response:
