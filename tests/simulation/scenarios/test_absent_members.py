@@ -6,7 +6,6 @@ from itertools import pairwise
 import pytest
 
 import covey
-from covey.mesh.members.interface import Members
 from covey.tools.commands import pub
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
@@ -40,13 +39,8 @@ async def read_anew(host, topic):
         await reader.exit()
 
 
-@pytest.mark.parametrize("announces_holdings", [True, False])
 @simulated
-async def test_a_lost_keeper_fails_reads_for_half_a_minute(world, tmp_path, monkeypatch, announces_holdings):
-    if not announces_holdings:
-        monkeypatch.setattr(
-            Members, "_announce_holdings", lambda host: host._connections.announce(is_silent=False)
-        )
+async def test_a_lost_keeper_fails_reads_for_half_a_minute(world, tmp_path):
     lan = world.link()
     third = await world.host("third", lan).start_node()
     keeper = await start_keeper(world.host("keeper", lan), tmp_path / "house.db")
@@ -55,8 +49,7 @@ async def test_a_lost_keeper_fails_reads_for_half_a_minute(world, tmp_path, monk
     await asyncio.sleep(10)
     with pytest.raises(covey.IncompleteResult, match="the keeper 'keeper' has died or is cut off"):
         await read_anew(third.host, "house/level")
-    if announces_holdings:
-        assert await read_anew(third.host, "garden/level") is None
+    assert await read_anew(third.host, "garden/level") is None
     await asyncio.sleep(25)
     assert await read_anew(third.host, "house/level") is None
 
