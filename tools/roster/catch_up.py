@@ -28,18 +28,13 @@ def caught_up(secret: Secret, **settings: Any) -> Secret:
         return secret
     from covey.mesh.node import Node
 
-    from .survey import keeper_of, take_survey
-
-    record = secret.member
+    from .survey import take_survey
 
     async def meet() -> int:
-        nonlocal record
         # A seed's port belongs to the agent that runs on this machine.
         async with Node(**settings | {"trust": Secret.load(secret.path), "gossip_bind": None}) as node:
-            keeper = keeper_of(node)
-            with suppress(CoveyError):  # The record says whether this machine was removed.
+            with suppress(CoveyError):  # The files then say that this machine was removed.
                 await take_survey(node, _WAIT)
-        record = keeper.record or record
         return 0
 
     try:
@@ -49,9 +44,6 @@ def caught_up(secret: Secret, **settings: Any) -> Secret:
     except (CoveyError, OSError) as error:
         write_notice(f"the members were not asked whether the secret has changed: {error}")
     current = Secret.load(secret.path)
-    if record.retires(current.fingerprint):  # No file could be written.
-        current.become(Secret.read(record.secret, "the list of members"))
-        current.member = record
     current.source = secret.source
     return current
 

@@ -158,17 +158,6 @@ async def test_without_a_node_the_files_decide(paired):
     assert "the members were not asked" in line
 
 
-async def test_a_removal_during_an_invitation_is_reported(paired):
-    office, cellar, laptop = await paired("office", "cellar", "laptop")
-    await office.serve()
-    inviting = await cellar.start("invite", "--json")
-    code = (await inviting.read_json())["codes"][0]
-    await office.run("remove", "laptop")
-    await laptop.run("join", code, "--name", "laptop")
-    invited = await inviting.finish()
-    assert (invited.status, "invite it once more" in invited.errors) == (2, True)
-
-
 async def test_pairing_again_does_not_hide_the_machines_membership(paired, tmp_path):
     office, cellar = await paired("office", "cellar")
     (tmp_path / "etc").mkdir()
