@@ -56,11 +56,7 @@ def restart_if_outdated(unit: str, *inputs: Path) -> None:
     """Start a unit, or restart it if one of the files has changed since it became active."""
     state = run("systemctl", "show", "--property=ActiveState,ActiveEnterTimestamp", unit)
     since = re.search(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", state)
-    changed = max(int(path.stat().st_ctime) for path in inputs)
-    if (
-        "ActiveState=active" in state
-        and since
-        and datetime.fromisoformat(f"{since[0]}Z").timestamp() >= changed
-    ):
-        return
-    run("systemctl", "restart", unit, advice=f"correct what `sudo journalctl -eu {unit}` shows")
+    started = datetime.fromisoformat(f"{since[0]}Z").timestamp() if since else 0
+    has_changed = any(int(path.stat().st_ctime) > started for path in inputs)
+    if has_changed or "ActiveState=active" not in state:
+        run("systemctl", "restart", unit, advice=f"correct what `sudo journalctl -eu {unit}` shows")
