@@ -199,6 +199,24 @@ async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(la
     assert not await asyncio.to_thread(Path(f"/proc/{server_pid}").exists)
 
 
+@pytest.mark.slow
+async def test_haproxy_keeps_its_servers_while_its_agent_is_down(lan):
+    require("haproxy")
+    balancer, server = lan(hosts=2).hosts
+    await start(server, f"covey offer web 8080 -- {SERVER}")
+    agent = await start(balancer, "covey agent --dns 8653")
+    await start(balancer, "haproxy -db -f haproxy.cfg")
+
+    async def is_served():
+        return await get(balancer, 8000) == (200, "h2")
+
+    await until(is_served, interval=0.2)
+    agent.terminate()
+    await agent.wait()
+    await asyncio.sleep(40)  # By default, HAProxy drops its servers after 30 s without a name server.
+    assert await is_served()
+
+
 async def test_maintenance_loses_no_request_and_raises_no_alert(lan, tmp_path):
     require("haproxy", "dig")
     balancer, first, second = lan(hosts=3).hosts
@@ -357,6 +375,11 @@ async def test_the_alert_rules_report_a_failing_port_and_a_missing_machine(lan, 
         "series": 'covey_port_up{machine="db1",name="postgres",port="5432"}',
         "values": "1 0 1 stale 1 0x9 stale",
     }
+    # A healthy machine moves its server to another port, which is no reason for an alert.
+    moving = [
+        {"series": f'covey_port_up{{machine="web1",name="web",port="{port}"}}', "values": values}
+        for port, values in ((8080, "1 stale"), (8081, "_ 1x600"))
+    ]
     expected = {
         "PortDown": {1: [], 2: [], 7: [down], 16: []},
         "MachineMissing": {3: [], 4: [], 14: [], 18: [away], 600: [away]},
@@ -366,7 +389,7 @@ async def test_the_alert_rules_report_a_failing_port_and_a_missing_machine(lan, 
         for name, timeline in expected.items()
         for minute, alerts in timeline.items()
     ]
-    test = {"interval": "1m", "input_series": [series], "alert_rule_test": checks}
+    test = {"interval": "1m", "input_series": [series, *moving], "alert_rule_test": checks}
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["covey-alerts.yml"], "tests": [test]}))
     await run(host, "promtool check config prometheus.yml")
     await run(host, "promtool test rules test.yml")
