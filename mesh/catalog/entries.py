@@ -241,7 +241,8 @@ class NodeEntries:
 
         def answers_on_link(offered: wire.OfferedPort) -> bool:
             # Each port is probed, because the node has not checked it at this address.
-            if not (route.link_local and offered.is_up and offered.port) or offered.address:
+            is_own_open_port = offered.is_up and offered.port and not offered.address
+            if not (route.link_local and is_own_open_port):
                 return False
             target = route.link_local, offered.port
             probed.add(target)

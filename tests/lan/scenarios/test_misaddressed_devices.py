@@ -71,20 +71,20 @@ async def test_devices_are_reached_by_ipv6_and_stay_hidden(lan, tmp_path):
             assert [one.addresses for one in legacy if one.addresses] == [(normal,)]
 
 
-async def test_without_ipv6_members_are_named_and_strangers_are_not(lan, tmp_path, caplog):
-    addresses = {name: ADDRESSES[name] for name in ("factory", "automatic")}
-    addresses["stranger"] = ADDRESSES["factory"].replace(".50/", ".66/")
+@pytest.mark.parametrize(("member", "address"), [("factory", "10.0.0.50"), ("automatic", "169.254.7.7")])
+async def test_without_ipv6_a_member_is_named_and_a_non_member_is_not(lan, tmp_path, caplog, member, address):
+    addresses = {member: ADDRESSES[member], "foreign": ADDRESSES["factory"].replace(".50/", ".66/")}
     network = lan(["desktop", *addresses])
     for host in network.hosts:
         host.shell("echo 1 > /proc/sys/net/ipv6/conf/eth0/disable_ipv6")
     misaddress(network, addresses)
     secret = covey.Secret.generate()
     for name in addresses:
-        await start_device(network[name], covey.Secret.generate() if name == "stranger" else secret, tmp_path)
+        await start_device(network[name], secret if name == member else covey.Secret.generate(), tmp_path)
     with network["desktop"].inside():
         async with covey.Node(secret=secret) as node:
-            await until(lambda: len(node.unreached()) >= 2)
+            await until(node.unreached)
             reasons = {endpoint.rpartition(":")[0]: why for endpoint, why in node.unreached().items()}
-            assert reasons == dict.fromkeys(["tcp://10.0.0.50", "tcp://169.254.7.7"], IN_OTHER_SUBNET)
-            assert "10.0.0.50" in node.why_alone()
-            await until(lambda: "10.0.0.50" in caplog.text)
+            assert reasons == {f"tcp://{address}": IN_OTHER_SUBNET}
+            assert address in node.why_alone()
+            await until(lambda: address in caplog.text)
