@@ -2,7 +2,8 @@
 
 `docs/internals/wire/files.md` describes the protocol and the stored files. The modules are::
 
-    both ends       manifest, wire, calls, block_sets, exclusions, advice; trees, known_hashes, overlap and worker for the disk
+    both ends       manifest, wire, calls, block_sets, exclusions, advice; trees, known_hashes, overlap and worker
+                    for the disk
     the sender      sending and follow_ups; transfer, with source, finder, destinations, scheduler, wave and bandwidth
     a receiver      inbox and download for the network; store, listing, changes, staging, journal, update
                     and state for the disk
