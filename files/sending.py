@@ -214,7 +214,7 @@ class Sending:
             on_result(result)
 
     async def _keep(self, on_result: Callable[[SendResult], None]) -> NoReturn:
-        """Run a transfer whenever a machine is due. Each reads the source anew."""
+        """Run a transfer whenever a machine is due. Each reads the source again."""
         follow_ups = FollowUps()
         while True:
             for uuid, machine in self._destinations.machines.items():
