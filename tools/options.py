@@ -237,7 +237,7 @@ def mesh_options(command: Command) -> Command:
                 raise
             raise click.UsageError(error.reason) from None
         if not options.name_is_given:
-            options = replace(options, name=_default_name(click.get_current_context()))
+            options = replace(options, name=default_name(click.get_current_context()))
         return command(*args, options=options, **kwargs)
 
     decorated: Command = with_mesh_options
@@ -246,7 +246,7 @@ def mesh_options(command: Command) -> Command:
     return decorated
 
 
-def _default_name(ctx: click.Context) -> str:
+def default_name(ctx: click.Context) -> str:
     """Return a name such as `cellar-record-1234`, which says what the node is."""
     # A subcommand takes the name of its top-level command, whose parent is `covey` itself.
     while ctx.parent is not None and ctx.parent.parent is not None:

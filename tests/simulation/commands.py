@@ -1,6 +1,7 @@
 """Runs the command line's commands on simulated hosts."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -18,12 +19,18 @@ async def run_command(host, module, *arguments, **options):
     with pytest.MonkeyPatch.context() as patch:
         settings = SimpleNamespace(name_is_given=True, mesh="covey")
         patch.setattr("covey.tools.options.read_options", lambda *_: settings)
-        if hasattr(module, "listed_node"):
-            patch.setattr(module, "listed_node", lambda *_, **__: node)
-            for name in ("refuse_pinned_keys", "held_authority", "replacement_steps"):
-                patch.setattr(module, name, lambda *_: None, raising=False)
-        else:
-            patch.setattr(module, "open_node", lambda *_, **__: node)
+        # These functions read the settings and the files of a real account. No command uses all of them.
+        results = {
+            "open_node": node,
+            "listed_node": node,
+            "held_authority": None,
+            "refuse_pinned_keys": None,
+            "replacement_steps": "",
+            "is_writable": True,
+            "unlisted_folders": (),
+        }
+        for name in results.keys() & vars(module).keys():
+            patch.setattr(module, name, Mock(return_value=results[name]))
         patch.setattr(module, "run_interruptible", programs.append)
         with module.command.make_context("command", list(arguments)) as context:
             module.command.invoke(context)

@@ -23,7 +23,7 @@ from covey.tools.roster import removal
 from covey.tools.roster.authority import remove_certified
 from covey.tools.roster.held_authority import held_authority
 from covey.tools.roster.pinned import refuse_pinned_keys
-from covey.tools.roster.plan import Plan
+from covey.tools.roster.plan import Plan, unlisted_folders
 from covey.tools.roster.survey import (
     Survey,
     describe_programs,
@@ -62,13 +62,14 @@ def command(
     if (authority := held_authority(options)) is not None:
         return remove_certified(authority, names, wait, yes=yes, as_json=as_json)
     node = listed_node(options, advice=replacement_steps(options))
+    if not is_writable(node):
+        raise click.UsageError(
+            "nothing was changed, because this membership is read-only; run this with sudo"
+        )
+    folders = list(unlisted_folders(options.mesh))
 
     async def remove() -> int:
         async with node:
-            if not is_writable(node):
-                raise click.UsageError(
-                    "nothing was changed, because this membership is read-only; run this with sudo"
-                )
             write_progress("looking for members")
             survey = await take_survey(node, wait, awaits_silent=True)
             plan = Plan(survey, names, options)
@@ -78,7 +79,7 @@ def command(
             unasked = [] if plan.removed else plan.unasked()
             if plan.removed:
                 plan.check(cuts_off_unlisted=unlisted)
-                for line in plan.preview():
+                for line in plan.preview(folders):
                     write_notice(line)
                 if not yes and sys.stdin.isatty():
                     await _confirm(f"Remove {plan.names(plan.removed)}?")

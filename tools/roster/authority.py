@@ -85,16 +85,18 @@ def _member_fields(
 ) -> dict[str, Any]:
     key = member.curve_key
     addresses = [] if seen is None else seen.addresses(key)
+    is_current = seen.has_list(key, revocations.number) if seen is not None and addresses else None
+    is_self = seen is not None and key == seen.own_key
     return {
         "name": member.name,
         "id": _id_of(member),
         "valid_until": date(member.not_after),
         "certificate": issuer.state_of(member, revocations, time.time()),
         "is_guest": issuer.is_guest(member),
-        "is_self": seen is not None and key == seen.own_key,
+        "is_self": is_self,
         "addresses": addresses,
         "state": "unknown" if seen is None else seen.activity(key),
-        "is_current": seen.has_list(key, revocations.number) if seen is not None and addresses else None,
+        "is_current": is_current,
     }
 
 

@@ -8,8 +8,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+import click
+
 from covey.errors import CoveyError
 from covey.security.secret import Secret
+from covey.tools.options import default_name
 from covey.tools.output import write_notice
 from covey.tools.signals import run_interruptible
 from covey.util import timeouts
@@ -30,9 +33,12 @@ def caught_up(secret: Secret, **settings: Any) -> Secret:
 
     from .survey import take_survey
 
+    settings.setdefault("name", default_name(click.get_current_context()))
+
     async def meet() -> int:
         # A seed's port belongs to the agent that runs on this machine.
-        async with Node(**settings | {"trust": Secret.load(secret.path), "gossip_bind": None}) as node:
+        settings.update(trust=Secret.load(secret.path), gossip_bind=None)
+        async with Node(**settings) as node:
             with suppress(CoveyError):  # The files then say that this machine was removed.
                 await take_survey(node, _WAIT)
         return 0

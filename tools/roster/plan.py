@@ -137,8 +137,8 @@ class Plan:
 
     # -- consequences
 
-    def preview(self) -> Iterator[str]:
-        """Yield what the user must know before the removal."""
+    def preview(self, folders: Iterable[str]) -> Iterator[str]:
+        """Yield what the user must know before the removal, given this machine's `unlisted_folders`."""
         survey = self._survey
         yield f"to be removed: {', '.join(map(_full_name, self.removed))}"
         yield f"staying: {self.names(self.staying)}"
@@ -156,7 +156,7 @@ class Plan:
                 yield f"{self.names([entry])} runs at {' and '.join(hosts)}; every copy of its folder stays a member"
         if survey.unlisted:
             yield f"not listed, and cut off: {describe_programs(survey.unlisted)}"
-        for folder in _unlisted_folders(self._options.mesh):
+        for folder in folders:
             yield f"the membership in {folder} is not listed, and keeps its secret until you pair it again"
         if brokers := [peer for peer in survey.node.peers() if HEADER_MQTT in peer.headers]:
             yield f"brokers whose MQTT and HTTP clients are disconnected: {describe_programs(brokers)}"
@@ -177,7 +177,7 @@ class Plan:
         ]
 
 
-def _unlisted_folders(mesh: str) -> Iterator[str]:
+def unlisted_folders(mesh: str) -> Iterator[str]:
     """Yield the folders of this machine's memberships that have a secret, but no list."""
     if not is_folder_name(mesh):
         return

@@ -212,7 +212,8 @@ async def wait_while_answering(keeper: RosterKeeper, comparisons: Iterable[async
 
 def is_writable(node: Node) -> bool:
     """Whether this user may change the files of a node's membership."""
-    return os.access(os.path.dirname(keeper_of(node).trust.secret.path), os.W_OK)
+    secret = secret_of(node)
+    return secret is not None and os.access(os.path.dirname(secret.path), os.W_OK)
 
 
 def in_order(entries: Iterable[Entry]) -> list[Entry]:

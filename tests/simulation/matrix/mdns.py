@@ -35,7 +35,8 @@ class MdnsModel:
     def reread(self):
         """Do nothing, because the model's records are not sealed."""
 
-    rekey = reread
+    async def reseal(self):
+        """Do nothing, for the same reason."""
 
     async def _run(self):
         for pause, step in _STEPS:
