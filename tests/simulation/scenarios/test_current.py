@@ -1,10 +1,12 @@
 """`Node.current` with keepers, last words and nodes that do not answer."""
 
 import asyncio
+from unittest.mock import create_autospec
 
 import pytest
 
 from covey.mesh.members.interface import Members
+from covey.mesh.topics.storage.store import MessageStore
 from tests.simulation import simulated
 from tests.simulation.scenarios.test_state import TOPIC, House
 
@@ -214,3 +216,16 @@ async def test_a_former_reader_that_computes_at_once_holds_up_no_publisher(world
     await writer.run(writer.node.flush(timeout=10))
     reader.resume()
     await reading
+
+
+@simulated
+async def test_a_keeper_queries_its_file_only_for_topics_that_it_may_have(world, tmp_path, monkeypatch):
+    house = House(world, tmp_path)
+    await house.keeper()
+    reader = await house.node("reader")
+    newest = create_autospec(MessageStore.newest, side_effect=MessageStore.newest)
+    monkeypatch.setattr(MessageStore, "newest", newest)
+    assert await reader.run(reader.node.current("garden/level")) is None
+    assert not newest.called
+    assert await current(reader) is None
+    assert newest.called
