@@ -37,6 +37,8 @@ class RemovalGrace:
         self._loop = asyncio.get_running_loop()
         self._changed_at = -inf
         self._delayed = 0
+        self.uncounted = 0
+        """The failed handshakes of the listening sockets that a removal explains, or may yet explain."""
         self._expelled: BoundedTable[UUID, None] = BoundedTable(MAX_NODES)
         """The former peers that have not followed this node to its secret."""
 
@@ -50,6 +52,14 @@ class RemovalGrace:
             return
         self._delayed += 1
         self._loop.call_later(_GRACE, self._conclude, report, self._loop.time())
+
+    def withhold_count(self) -> None:
+        """Keep a failure that a socket has just counted in `uncounted`, until it is due to be reported."""
+        self.uncounted += 1
+        self.submit(self._release_count)
+
+    def _release_count(self) -> None:
+        self.uncounted -= 1
 
     def _conclude(self, report: Callable[[], None], failed_at: float) -> None:
         self._delayed -= 1

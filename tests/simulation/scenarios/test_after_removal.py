@@ -77,7 +77,9 @@ async def test_the_only_report_is_the_advice_of_the_removed_machine(world, tmp_p
     assert warnings(caplog) == [laptop.call(laptop.node.why_alone)]
     assert "this machine was removed" in warnings(caplog)[0]
     for process in (office, cellar, laptop):
-        assert not any(process.call(process.node.statistics).offences.values())
+        statistics = process.call(process.node.statistics)
+        assert not any(statistics.offences.values())
+        assert statistics.refused == 0
 
 
 @with_and_without_seed
@@ -121,4 +123,6 @@ async def test_a_stranger_is_still_reported(world, tmp_path):
     socket = await process.enter(process.call(covey.Dealer))
     await process.run(socket.connect(peer.endpoint))
     await asyncio.sleep(15)
-    assert office.call(office.node.statistics).offences["handshake"]
+    statistics = office.call(office.node.statistics)
+    assert statistics.offences["handshake"]
+    assert statistics.refused
