@@ -117,6 +117,21 @@ async def test_a_removal_ends_the_alarm_for_a_dead_machine_but_not_for_a_suspend
     assert (lab.lost("office"), lab.removed("office")) == (["program of attic"], ["cellar"])
 
 
+@pytest.mark.parametrize(("pause", "lost"), [(40, []), (100, ["program of attic"])])
+@simulated
+async def test_a_node_that_stays_is_lost_only_if_it_does_not_reconnect(world, tmp_path, pause, lost):
+    lab = Lab(world, tmp_path, "secret")
+    await lab.start()
+    lab.programs["attic"].block(pause)
+    await lab.remove_cellar()
+    await asyncio.sleep(35)
+    assert lab.lost("office") == []
+    await asyncio.sleep(35)
+    assert lab.lost("office") == lost
+    await asyncio.sleep(60)
+    assert lab.lost("office") == []
+
+
 @simulated
 async def test_a_member_that_is_pinned_again_is_no_longer_called_removed(world, tmp_path):
     lab = Lab(world, tmp_path, "pinned")
