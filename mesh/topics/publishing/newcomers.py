@@ -69,7 +69,8 @@ class Newcomers:
         self._release_topics()
         topics = self._socket.log.topics
         is_unheard = any(name in topics and not topics[name].cursors for name in self._topics)
-        return (is_settling and is_unheard) or bool(self._topics and self._find())
+        has_newcomers = bool(self._topics and self._find())
+        return has_newcomers or (is_settling and is_unheard)
 
     def _release_topics(self) -> None:
         """Forget the topics whose last messages have left the recent batches."""
