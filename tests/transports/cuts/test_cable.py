@@ -11,14 +11,16 @@ from contextvars import Context
 import pytest
 
 import covey
-from covey.discovery.sighting import Place
+from covey.discovery.sighting import Place, announces
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
+from covey.security.trust.permissions import Patterns, Permissions
 from covey.transports.cuts.sockets import CuttableSocket
 from covey.transports.cuts.switch import PortUse
 from tests.lan.host import environment
 from tests.lan.program import Program
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.mqtt.helpers import Client
 from tests.transports.cuts import outage
 from tests.waiting import TIMEOUT, until
@@ -150,6 +152,21 @@ async def test_no_path_of_a_node_keeper_broker_or_transfer_passes_a_cut(
             assert not near.peers()
         await use_every_path("after")
     assert not leaks, leaks[0]
+
+
+async def test_a_cut_stops_the_beacons_of_a_node_with_a_large_certificate(covey_network, leaks, tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    topics = Patterns(tuple(f"plant/line{number}/temperature/**" for number in range(40)))
+    async with (
+        covey.Node("near", trust=authority.member("near")) as near,
+        covey.Node("far", trust=authority.member("far", Permissions(publish=topics))) as far,
+    ):
+        assert not announces(far.uuid)
+        await until(lambda: near.peers() and far.peers())
+        with covey_network.cut("far"):
+            await until(lambda: leaks or not (near.peers() or far.peers()))
+            assert not leaks, leaks[0]
+        await until(lambda: near.peers() and far.peers())
 
 
 async def test_a_cut_hides_the_start_the_messages_and_the_death_of_a_child():
