@@ -1,8 +1,10 @@
 """Tests of users' programs, run as users run them."""
 
+import asyncio
 import subprocess
 import sys
 from contextlib import ExitStack
+from multiprocessing import get_all_start_methods
 
 import pytest
 
@@ -68,6 +70,34 @@ async def test_a_misspelt_name_is_an_error_that_lists_the_nodes(covey_network, f
     async with covey.Node("camera"):
         with pytest.raises(LookupError, match=r"'camra'.*\['camera'\]"), covey_network.cut("camera", "camra"):
             assert not fails
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, asyncio.CancelledError])
+def test_a_cut_can_be_interrupted_before_its_node_has_started(covey_network, error):
+    with pytest.raises(error), covey_network.cut("camera"):
+        raise error
+
+
+@pytest.mark.slow
+@pytest.mark.newest_python
+@pytest.mark.parametrize("method", sorted({"spawn", "forkserver"} & set(get_all_start_methods())))
+def test_children_of_multiprocessing_are_in_the_current_network(method):
+    program = f"""
+import multiprocessing
+from covey.mesh.environment import current_test_network
+from covey.testing import network
+
+def check_child():
+    with multiprocessing.get_context({method!r}).Pool(1) as pool:
+        assert pool.apply(current_test_network) == current_test_network()
+
+check_child()
+for _ in range(2):
+    with network():
+        check_child()
+check_child()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
 
 
 def test_a_node_in_place_of_its_name_is_an_error(covey_network):

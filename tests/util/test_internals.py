@@ -5,6 +5,7 @@ import ast
 import asyncio
 import inspect
 import logging
+import multiprocessing
 import selectors
 import signal
 import subprocess
@@ -30,6 +31,11 @@ def test_a_loop_can_be_the_running_one_without_running():
         finally:
             internals.set_running_loop(None)
     assert running_loop() is internals.running_loop_or_none() is None
+
+
+def test_a_new_process_of_multiprocessing_copies_the_settings(monkeypatch):
+    monkeypatch.setitem(internals.inherited_process_settings(), "colour", "red")
+    assert multiprocessing.Process()._config["colour"] == "red"
 
 
 @pytest.mark.integration

@@ -13,13 +13,14 @@ For pytest, the fixture `covey_network` does the same for one test. It is availa
 import os
 import random
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from contextlib import ExitStack, contextmanager
 from itertools import chain
 
 from covey.mesh.config import TEST_PORT
 from covey.mesh.environment import active_test_networks
 from covey.transports.cuts.switch import Switch, label_of
+from covey.util.internals import inherited_process_settings
 
 __all__ = ["Network", "network"]
 _PORTS = range(20_000, 32_000, 2)
@@ -61,11 +62,18 @@ class Network:
         with self._switch.cut(names):
             try:
                 yield
-            finally:  # If the block has failed, a misspelt name is the likely reason.
-                known = self._switch.names()
-                if unknown := [each for each in names if label_of(each) not in known]:
-                    listed = sorted(known.values())
-                    raise LookupError(f"no node named {unknown[0]!r} has run in this test, only {listed}")
+            except (
+                Exception
+            ):  # A misspelt name is the likely reason. Ctrl-C and cancellations pass unchanged.
+                _check_names(names, self._switch.names())
+                raise
+            _check_names(names, self._switch.names())
+
+
+def _check_names(names: Iterable[str], known: dict[int, str]) -> None:
+    for name in names:
+        if label_of(name) not in known:
+            raise LookupError(f"no node named {name!r} has run in this test, only {sorted(known.values())}")
 
 
 @contextmanager
@@ -77,19 +85,38 @@ def network() -> Iterator[Network]:
     in parallel get different ports. Nodes without credentials or a membership share a temporary secret.
     """
     with _reserved_port() as port, ExitStack() as cleanup:
-        previous = os.environ.get(TEST_PORT)
         # The key is in the same variable, so that a child process needs no other.
         value = f"{port}:{os.urandom(_KEY_SIZE).hex()}"
-        os.environ[TEST_PORT] = value
+        _set_variable(os.environ, value, cleanup)
+        _set_variable(inherited_process_settings(), _InheritedNetwork(value), cleanup)
         active_test_networks.append(value)
-        try:
-            yield Network(value, cleanup)
-        finally:
-            active_test_networks.remove(value)
-            if previous is None:
-                os.environ.pop(TEST_PORT, None)
-            else:
-                os.environ[TEST_PORT] = previous
+        cleanup.callback(active_test_networks.remove, value)
+        yield Network(value, cleanup)
+
+
+def _set_variable(variables: MutableMapping[str, str], value: str, cleanup: ExitStack) -> None:
+    if TEST_PORT in variables:
+        cleanup.callback(variables.__setitem__, TEST_PORT, variables[TEST_PORT])
+    else:
+        cleanup.callback(variables.pop, TEST_PORT, None)
+    variables[TEST_PORT] = value
+
+
+class _InheritedNetwork(str):
+    """A value of `TEST_PORT` that sets this variable in the child of `multiprocessing` that unpickles it.
+
+    The child of a fork server has the environment with which that server started, which may have been in another test.
+    """
+
+    __slots__ = ()
+
+    def __reduce__(self) -> tuple[Callable[[str], str], tuple[str]]:
+        return _inherit_network, (str(self),)
+
+
+def _inherit_network(value: str) -> str:
+    os.environ[TEST_PORT] = value
+    return _InheritedNetwork(value)
 
 
 @contextmanager

@@ -218,7 +218,11 @@ def call_at_end_of_child[T](owner: T, function: Callable[[T], object]) -> None:
     util.register_after_fork(owner, add_finalizer)
 
 
-# -- multiprocessing
+def inherited_process_settings() -> dict[str, Any]:
+    """Return the settings that `multiprocessing` copies to each new process. A fork server passes on nothing else."""
+    from multiprocessing import current_process
+
+    return current_process()._config  # type: ignore[attr-defined, no-any-return]
 
 
 def is_multiprocessing_importing_main() -> bool:
