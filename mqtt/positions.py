@@ -4,16 +4,12 @@ A restarted process is a new node, so publishers know nothing of its earlier sub
 recent messages with `Inbox.lookback`, and uses the stored positions to leave out those that it has already handled.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.state.marks import is_last_words
 from covey.util.values import Value
-
-if TYPE_CHECKING:
-    from covey.mesh.topics.message import TopicMessage
 
 HISTORY = 60.0
 """Seconds after which a publisher no longer offers a message to new subscriptions. It offers each for at least half as

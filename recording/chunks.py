@@ -1,7 +1,5 @@
 """Encodes messages as MCAP records and groups them into chunks."""
 
-from __future__ import annotations
-
 import sys
 import zlib
 from array import array
@@ -11,14 +9,14 @@ from math import inf
 from struct import Struct
 from threading import Lock
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from mcap.data_stream import RecordBuilder
 from mcap.opcode import Opcode
 from mcap.records import Channel, McapRecord, Schema
 
-from covey.mesh.topics.message import all_properties, attributes_of
+from covey.mesh.topics.message import TopicMessage, all_properties, attributes_of
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.topics.state.marks import is_last_words
 from covey.mesh.values.codec import Encoding, text_encoding
@@ -36,9 +34,6 @@ from .formats import (
     pack,
     schema_of,
 )
-
-if TYPE_CHECKING:
-    from covey.mesh.topics.message import TopicMessage
 
 _MAX_CHANNELS = 60_000
 """Maximum number of channels in one file; the format allows 65,535."""

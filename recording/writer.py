@@ -4,8 +4,6 @@
 with the node for the GIL, and fast publishers would have to drop messages.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading
@@ -15,14 +13,13 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+
+from covey.mesh.topics.message import TopicMessage
 
 from .chunks import Channels, Chunk, ChunkBuilder
 from .clock import steady_time
 from .mcap_file import McapFile
-
-if TYPE_CHECKING:
-    from covey.mesh.topics.message import TopicMessage
 
 _FLUSH_INTERVAL = 0.3
 """Seconds between writes. Earlier messages are safe if the process is killed."""

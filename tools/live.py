@@ -3,34 +3,25 @@
 This module imports rich, so import it only when drawing on a terminal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from rich.console import Console, Group
 from rich.table import Table
 from rich.text import Text
 
-from covey.mesh.events import Entered, Exited
-from covey.mesh.peer import Liveness
+from covey.mesh.events import Entered, Event, Exited
+from covey.mesh.node import Node
+from covey.mesh.peer import Liveness, Peer
 from covey.tools.advice import count_text
 
 from .event_log import EventLog, LogEntry
 from .nodes import mesh_title, version_of
 from .output import timestamp
-from .reports import ORDERLY, shown_services, state_text
+from .reports import ORDERLY, Machine, shown_services, state_text
 from .screen import Scroller, full_screen, line_of, text_of
-
-if TYPE_CHECKING:
-    from covey.mesh.events import Event
-    from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
-
-    from .reports import Machine
 
 _REDRAW_INTERVAL = 1.0
 """Seconds between redraws when there are no events, to keep "last seen" current."""

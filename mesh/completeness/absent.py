@@ -12,11 +12,9 @@ An operation on one member waits until its timeout, and a barrier such as `flush
 that has a result for all members waits until `Completeness.members_due`, so that it does not delay the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from covey.discovery.announce.census import fingerprint
@@ -24,15 +22,12 @@ from covey.util import timeouts
 from covey.util.patience import Excuses, Patience
 from covey.util.timers import wait_event
 
+from ..connections.manager import Connections
+from .deadlines import DiscoveryDeadlines
+from .listed import ListedMembers
 from .needs import AbsentMember, Need, State
-from .search import SILENT_AFTER
-
-if TYPE_CHECKING:
-    from ..connections.manager import Connections
-    from .deadlines import DiscoveryDeadlines
-    from .listed import ListedMembers
-    from .search import Search
-    from .table import AbsentTable
+from .search import SILENT_AFTER, Search
+from .table import AbsentTable
 
 _UNLIKELY = timeouts.Timeout(timeouts.MAY_BE_BUSY, timeouts.SUBSCRIBE.round_trips)
 """The time for a peer that has not announced what an operation needs. Its newest announcement may be on its way."""

@@ -6,13 +6,11 @@ path is slow. A *description* adds what the member has announced. No census list
 node gets their descriptions unasked.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterator
 from itertools import islice
 from struct import Struct, iter_unpack
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -33,19 +31,15 @@ from covey.errors import ProtocolError
 from covey.util import timeouts
 from covey.util.rate_limits import TokenBucket
 
+from ..connections.manager import Connections
 from ..headers import HEADER_HOLDINGS, HEADER_PREFIXES
+from ..peer import Peer
 from ..peers.path import Route
-from ..peers.record import is_idle
+from ..peers.record import PeerRecord, is_idle
 from . import holdings
 from .needs import AbsentMember, State
 from .prefixes import shareable_digests
-from .table import MEMORY
-
-if TYPE_CHECKING:
-    from ..connections.manager import Connections
-    from ..peer import Peer
-    from ..peers.record import PeerRecord
-    from .table import AbsentTable
+from .table import MEMORY, AbsentTable
 
 MAX_QUERIED = 8
 """Maximum number of members in one query. Each gets an answer of its own, so this bounds what one datagram can

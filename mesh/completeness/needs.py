@@ -1,19 +1,15 @@
 """What is known of a member that exists but is no peer, so that an operation can tell whether it needs that member."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection
 from math import inf
-from typing import TYPE_CHECKING
+
+from covey.discovery.announce.roll_call import Description
+from covey.discovery.announce.wire import Advertisement
 
 from ..headers import HEADER_HOLDINGS, HEADER_HOST, HEADER_MQTT, HEADER_PREFIXES
 from .holdings import UNKNOWN, Holdings
 from .prefixes import digests_of, may_match
-
-if TYPE_CHECKING:
-    from covey.discovery.announce.roll_call import Description
-    from covey.discovery.announce.wire import Advertisement
 
 
 class State(enum.Enum):

@@ -4,15 +4,13 @@ A census names members only by their fingerprints, and a suspended one cannot sa
 members that have heard it before whether the call would have gone to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from binascii import crc32
 from collections.abc import Collection, Iterable, Sequence
 from itertools import count
 from struct import Struct, iter_unpack
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from covey.discovery.announce.census import fingerprint
@@ -23,11 +21,9 @@ from covey.system.interface_lookup import is_local_address
 from covey.util import timeouts
 from covey.util.timers import wait_event
 
+from ..connections.manager import Connections
 from ..headers import HEADER_HOST
 from ..peer import Peer
-
-if TYPE_CHECKING:
-    from ..connections.manager import Connections
 
 _QUERY = Struct("!IHI")
 """The layout of a query: its number, the fingerprint of the member, and the digest of the service. The digests of the

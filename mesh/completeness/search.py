@@ -5,14 +5,11 @@ it has a reason to miss somebody, and after its start only when an operation dep
 busy members that it has found.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable, Mapping
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.census import fingerprint
@@ -22,17 +19,13 @@ from covey.util import timeouts
 from covey.util.bounded import MAX_NODES, BoundedTable
 from covey.util.timers import EarliestTimer
 
+from ..connections.manager import Connections
 from ..headers import silence_in
-from .listed import may_matter
+from ..media.manager import Sources
+from .deadlines import DiscoveryDeadlines
+from .listed import ListedMembers, may_matter
 from .needs import State
-from .table import MEMORY, SHORT_PROGRAM
-
-if TYPE_CHECKING:
-    from ..connections.manager import Connections
-    from ..media.manager import Sources
-    from .deadlines import DiscoveryDeadlines
-    from .listed import ListedMembers
-    from .table import AbsentTable
+from .table import MEMORY, SHORT_PROGRAM, AbsentTable
 
 _FIRST_ROUND = 0.05
 """Seconds after the start by which running members have answered on a LAN."""

@@ -3,13 +3,10 @@
 On a path whose MTU is smaller than its ends believe, pings and handshakes pass, and every full packet is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.relay.port_owner import loses_full_packets
@@ -18,9 +15,8 @@ from covey.util import timeouts
 from covey.util.bounded import BoundedTable
 from covey.util.logs import get_logger
 
-if TYPE_CHECKING:
-    from ..peers.membership import Membership
-    from ..peers.record import PeerRecord
+from ..peers.membership import Membership
+from ..peers.record import PeerRecord
 
 _log = get_logger(__name__)
 _DELAY = 1.0

@@ -1,17 +1,13 @@
 """The backend that discovers nodes through etcd, including nodes beyond the LAN."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
 
 from covey.discovery.etcd import EtcdSource, EtcdStore, OpenRecords
 from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
 from covey.errors import OptionError
 
-if TYPE_CHECKING:
-    from ..medium import MediaCodecs, Medium
+from ..medium import MediaCodecs, Medium
 
 
 def etcd(

@@ -1,27 +1,20 @@
 """Waits until the members that a node's messages are meant for have connected, and names those that have not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.util import timeouts, timers
 from covey.util.logs import get_logger
+from covey.util.patience import Excuses
 
 from ..completeness.absent import Lacking
-from ..completeness.needs import nobody
+from ..completeness.needs import AbsentMember, nobody
 from ..completeness.prefixes import announces_match, digests_of, may_match
-
-if TYPE_CHECKING:
-    from covey.util.patience import Excuses
-
-    from ..completeness.needs import AbsentMember
-    from ..completeness.tracker import Completeness
-    from ..connections.manager import Connections
-    from ..peers.record import PeerRecord
+from ..completeness.tracker import Completeness
+from ..connections.manager import Connections
+from ..peers.record import PeerRecord
 
 # Programs configure this logger by name, so the name must not change.
 _log = get_logger("covey.mesh.shutdown")

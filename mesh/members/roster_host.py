@@ -1,17 +1,13 @@
 """Gives the list of members access to its node."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING
 from uuid import UUID
 
-if TYPE_CHECKING:
-    from covey.discovery.beacon.service import BeaconService
+from covey.discovery.beacon.service import BeaconService
 
-    from ..connections.manager import Connections
-    from ..media.manager import Sources
-    from .shutdown import Shutdown
+from ..connections.manager import Connections
+from ..media.manager import Sources
+from .shutdown import Shutdown
 
 
 class NodeRosterHost:

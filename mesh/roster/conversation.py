@@ -1,12 +1,9 @@
 """One comparison: both ends prove their entries, and then take turns to send their lists until neither has news."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from covey.errors import ProtocolError
 from covey.security.member_record import MemberRecord
@@ -15,9 +12,8 @@ from covey.security.roster.core import Entry, Listing, Roster, encode
 from covey.security.roster.store import Change, listing_in
 from covey.system.threads import to_thread
 
-if TYPE_CHECKING:
-    from .host import Keeper
-    from .links import Link
+from .host import Keeper
+from .links import Link
 
 _MAX_TURNS = 4
 """Two turns suffice, unless a list changes meanwhile."""

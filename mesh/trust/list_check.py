@@ -6,14 +6,10 @@ until `check_list` returns (`connections/quarantine.py`). Publishing need not wa
 recent messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from ..members.interface import Completeness
+from ..members.interface import Completeness
 
 _LIST_TIMEOUT = 3.0
 """Maximum seconds to wait for a newer list. The signs of one are not authenticated, so they must not block the node for

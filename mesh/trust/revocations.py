@@ -5,19 +5,14 @@ with a lower number, both on meeting it and on receiving a newer list. Lists the
 and reach offline members as soon as they return.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import ProtocolError
 
 from ..headers import HEADER_REVOCATIONS, list_number_in
 from ..peer import Peer
-
-if TYPE_CHECKING:
-    from ..trust_mode import Trust, TrustListener
+from ..trust_mode import Trust, TrustListener
 
 REVOCATIONS_PREFIX = b"\0covey revocations 1"
 """First frame of a whisper that carries a list in its second frame. Hidden from applications."""

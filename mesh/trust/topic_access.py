@@ -1,9 +1,5 @@
 """Enforces certificates on topics."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Action
 from covey.security.z85 import decode_z85
@@ -11,10 +7,8 @@ from covey.transports.zmtp.events import PeerProperties
 
 from ..peer import Peer
 from ..topics.host import AccessPolicy
+from ..trust_mode import Trust
 from .permissions import PermissionChecks
-
-if TYPE_CHECKING:
-    from ..trust_mode import Trust
 
 _Z85_KEY_LENGTH = 40
 

@@ -1,19 +1,15 @@
 """The mesh's messages that wait for the broker. No I/O."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.state.marks import is_last_words
 
 from .kept import memory_of
-
-if TYPE_CHECKING:
-    from covey.mesh.topics.message import TopicMessage
 
 MAX_WAIT = 120.0
 """Seconds for which a message may wait, in either direction. An older one is dropped, because it may be a command that

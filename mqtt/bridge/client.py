@@ -1,7 +1,5 @@
 """One connection to a broker: an asyncio interface to paho's client that respects the limits in CONNACK."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -9,7 +7,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from paho.mqtt import client as paho
 from paho.mqtt.enums import CallbackAPIVersion
@@ -28,10 +26,7 @@ from ..protocol.filters import contains_wildcard
 from ..protocol.packets import varint
 from ..protocol.requests import NODE_PROPERTY
 from .address import BrokerAddress
-from .backlog import MAX_WAIT
-
-if TYPE_CHECKING:
-    from .backlog import Waiting
+from .backlog import MAX_WAIT, Waiting
 
 _log = get_logger(__name__)
 _KEEP_ALIVE = 30

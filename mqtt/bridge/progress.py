@@ -1,18 +1,14 @@
 """Tracks how far the bridge has forwarded one outward pattern, across restarts. No I/O."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
+from covey.mesh.topics.message import TopicMessage
 from covey.util.bounded import MAX_NODES, BoundedTable
 
 from ..positions import HISTORY, Position, has_position
-
-if TYPE_CHECKING:
-    from covey.mesh.topics.message import TopicMessage
 
 
 class Progress:

@@ -1,20 +1,16 @@
 """What this broker knows of the other brokers, and the changes that are queued for them. No I/O."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING
 from uuid import UUID
+
+from covey.mesh.peer import Peer
 
 from ..exchange.retention.statements import Retained
 from ..protocol.filters import RESERVED
 from ..protocol.messages import Batch
 from ..sessions.router import Groups
 from .wire import Statement, statement_size
-
-if TYPE_CHECKING:
-    from covey.mesh.peer import Peer
 
 PAGE_BYTES = 4 << 20
 """The size of the changes in one call. A page is applied and repeated as a whole, and later changes wait behind it."""

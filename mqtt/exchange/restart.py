@@ -1,19 +1,15 @@
 """What a broker records at an orderly stop, so that its stored sessions neither miss nor repeat messages. No I/O."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from covey.mesh.topics.message import TopicMessage
 from covey.util.values import Value
 
 from ..positions import HISTORY, Position, has_position
 from ..protocol.filters import matches
-
-if TYPE_CHECKING:
-    from covey.mesh.topics.message import TopicMessage
 
 _MAX_INHERITED = 1000
 """The most positions that a run copies from the previous one. A loop of restarts would otherwise accumulate them."""

@@ -1,19 +1,15 @@
 """How messages, answers and errors appear in HTTP responses. No I/O."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from covey.errors import CallFailed, CoveyError, original_text
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.values.codec import Encoding
 from covey.mesh.values.json_values import to_json, value_payload
 
 from ..protocol.content_types import detect_encoding
-
-if TYPE_CHECKING:
-    from covey.mesh.topics.message import TopicMessage
 
 
 def kind_of(message: TopicMessage[Any]) -> str:

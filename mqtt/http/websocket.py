@@ -1,19 +1,15 @@
 """MQTT over WebSocket, as mqtt.js speaks it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import proxy
 
 from aiohttp import WSMsgType, web
 
+from ..broker import Broker
 from ..connection import ClientConnection
 from .listener import HttpConnection
-
-if TYPE_CHECKING:
-    from ..broker import Broker
 
 _SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 _MAX_PACKET_HEADER = 5

@@ -5,13 +5,11 @@ node runs in the thread of `covey.blocking`, so it serves the sockets of every e
 the program is busy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from covey.blocking.program import Program, program
 from covey.endpoint import split_endpoint
@@ -22,10 +20,8 @@ from covey.mesh.internal import event_loop_of
 from covey.mesh.node import Node
 from covey.mesh.sockets import SocketNames, run_in
 from covey.system.threads import to_thread
+from covey.transports.names import BoundName, BoundSocket
 from covey.util.shielding import shielded
-
-if TYPE_CHECKING:
-    from covey.transports.names import BoundName, BoundSocket
 
 _MAX_NAME_BYTES: Final = 200
 """Leaves room in the service name for the socket type and port."""

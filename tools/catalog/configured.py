@@ -1,11 +1,9 @@
 """Keeps an agent's tags, ports and services in sync with its command line and configuration file."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from msgspec.structs import replace
 
@@ -13,6 +11,7 @@ from covey.errors import CoveyError, OptionError, ResourceError
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.catalog.wire import maintenance_text
 from covey.mesh.headers import MAX_GROUPS
+from covey.mesh.node import Node
 from covey.mesh.services import DEFAULT_DRAIN
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.services.server import Call, Serving
@@ -25,9 +24,6 @@ from covey.util.unexpected import keep_running, stop_task
 
 from .config_file import MAX_FILE_SIZE, AgentConfig, ServiceSettings, check_inboxes, parse_config
 from .inboxes import Inboxes
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
 
 _log = get_logger(__name__)
 POLL_INTERVAL = 0.5

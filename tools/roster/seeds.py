@@ -1,18 +1,14 @@
 """Tells whether a removal would take away the only seed, through which it has to reach the other networks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from covey.endpoint import parse_tcp
+from covey.mesh.node import Node
+from covey.mesh.peer import Peer
 from covey.tools.nodes import inspector_of
 from covey.util.values import Value
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
 
 ONLY_SEED: Final = (
     "that machine is the only seed, without which members in other networks would not hear of the removal. "

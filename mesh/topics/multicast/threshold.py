@@ -1,18 +1,12 @@
 """Loads the multicast code of a publisher when it has enough subscribers on other machines. Most never do."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from covey.util.logs import get_logger
 
+from ...members.interface import Members
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
 from ..publishing.xpub import Multicast
 from . import tuning
-
-if TYPE_CHECKING:
-    from ...members.interface import Members
 
 _log = get_logger("covey.mesh.topics.multicast")
 

@@ -1,10 +1,8 @@
 """Keeps `wait=True` messages in the recent batches for announced subscribers that have no cursor yet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from covey.messaging.waiting import Pending
@@ -12,10 +10,8 @@ from covey.util import timeouts
 from covey.util.logs import get_logger
 from covey.util.patience import Patience
 
+from ...members.interface import Members
 from .xpub import PublisherSocket
-
-if TYPE_CHECKING:
-    from ...members.interface import Members
 
 _log = get_logger(__name__)
 

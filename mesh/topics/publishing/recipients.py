@@ -1,15 +1,13 @@
 """All subscribers of a publisher, and the peers that subscribe to topics but have not connected."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from operator import attrgetter
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.messaging.pipe import Pipe
 from covey.messaging.waiting import Pending
 
+from ...members.interface import Members
 from ..log.batch import ENCODING
 from ..log.cursor import Cursor
 from ..log.log import Log
@@ -17,9 +15,6 @@ from .batching import CountedTopic
 from .recipient import Recipient
 from .session import Session
 from .summaries import NewestKept, Receivers
-
-if TYPE_CHECKING:
-    from ...members.interface import Members
 
 _owner_of = attrgetter("owner")
 

@@ -1,11 +1,8 @@
 """Waits until subscribers have received this node's last words, and warns of those that have not."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -13,14 +10,12 @@ from covey.system.sockets import COUNTS_UNACKNOWLEDGED
 from covey.util import timeouts, timers
 from covey.util.logs import get_logger
 
+from ...members.interface import Members
 from ..log.multiplexer import Multiplexer
 from .progress import has_unsent, is_direct
 from .recipients import recipients_of
 from .session import Session
 from .xpub import PublisherSocket
-
-if TYPE_CHECKING:
-    from ...members.interface import Members
 
 _log = get_logger(__name__)
 

@@ -1,12 +1,9 @@
 """Reads the multicast feeds that a publisher offers on one connection. This is the I/O side of `FeedReceiver`."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from covey.errors import ProtocolError, ResourceError
 from covey.messaging.pipe import Pipe
@@ -16,14 +13,12 @@ from covey.transports.multicast.stripes import StripedReceiver
 from covey.transports.stream import StreamLink
 from covey.util.logs import get_logger
 
+from ...members.interface import Members
 from ..log.frames import Data, Join, Key, Leave, Poll, Repair, Status, encode
 from ..log.reader import read_reply
 from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import DATAGRAM, MAX_WINDOW
-
-if TYPE_CHECKING:
-    from ...members.interface import Members
 
 _log = get_logger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
