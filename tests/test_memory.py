@@ -13,6 +13,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from enum import Enum
 from itertools import count
 from types import FrameType
+from unittest.mock import patch
 
 import pytest
 from aiohttp import ClientSession, web
@@ -83,6 +84,37 @@ async def calls(server, client, _folder):
 
     async with server.serve("echo", answer), server.serve("thread", in_thread):
         yield call
+
+
+@asynccontextmanager
+async def refused_calls(server, client, _folder):
+    async def call():
+        for options in ({}, {"peer": "server"}):
+            with pytest.raises(covey.CallRefused):
+                await client.call("echo", b"1", **options)
+
+    no_thread = patch("covey.system.threads.start_worker", side_effect=RuntimeError)
+    async with server.serve("echo", lambda call: call.data, thread=True):
+        await client.wait_for_service("echo", timeout=TIMEOUT)
+        with no_thread:
+            yield call
+
+
+@asynccontextmanager
+async def maps(server, client, _folder):
+    async def endless():
+        yield b"1"
+        while True:
+            yield b"hang"
+
+    async def run():
+        assert len([result async for result in client.map("echo", [b"1", b"fail"])]) == 2
+        for jobs in ([b"1", *[b"hang"] * 100], endless()):
+            async with client.map("echo", jobs, timeout=TIMEOUT) as abandoned:
+                await anext(abandoned)
+
+    async with server.serve("echo", answer):
+        yield run
 
 
 @asynccontextmanager
@@ -235,7 +267,20 @@ def own_objects():
 
 
 @pytest.mark.parametrize(
-    "job", [transfers, calls, streams, reads, subscriptions, http_requests, mqtt_sessions, checks, reloads]
+    "job",
+    [
+        transfers,
+        calls,
+        refused_calls,
+        maps,
+        streams,
+        reads,
+        subscriptions,
+        http_requests,
+        mqtt_sessions,
+        checks,
+        reloads,
+    ],
 )
 async def test_nothing_survives_a_job_without_a_garbage_collection(tmp_path, job):
     async with AsyncExitStack() as stack:

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, It
 
 from covey.errors import StateError
 from covey.system.threads import ThreadedIterator
+from covey.util.cycles import cancel_and_release
 
 
 class JobSource[J]:
@@ -51,7 +52,12 @@ class JobSource[J]:
     def stop(self) -> None:
         """Cancel the task, if there is one."""
         if self._reader is not None:
-            self._reader.cancel()
+            cancel_and_release(self._reader)
+
+    def release(self) -> None:
+        """Drop the callbacks after `stop`, because a reference cycle with their owner would keep the unread jobs."""
+        self._needs_job = lambda: False
+        self._add = lambda _job: None
 
     def read_ahead(self) -> None:
         """Add jobs for as long as they are needed, or wake the task that does so."""

@@ -68,6 +68,11 @@ class WorkerPool:
         self.scheduler = Scheduler(self._caller, service, tags, self)
         self.workers: ValuesView[Worker] = self.scheduler.candidates.values()
 
+    def release(self) -> None:
+        """End the reference cycles with the closed scheduler and the owner, which would keep jobs and results."""
+        del self._prepare, self._send
+        self.scheduler.release()
+
     # -- for the scheduler
 
     def __len__(self) -> int:

@@ -59,9 +59,8 @@ def command(options: MeshOptions, folder: str, inbox: str, tags: tuple[str, ...]
         async with node, AsyncExitStack() as stack:
             for group in groups:
                 await node.join(group)
-            stack.push_async_callback(
-                print_arrivals
-            )  # A closing inbox completes the updates that have begun.
+            # A closing inbox completes the updates that have begun.
+            stack.push_async_callback(print_arrivals)
             await stack.enter_async_context(arrivals)
             write_notice(f"waiting for files in {place}")
             if node.public_key is None:
