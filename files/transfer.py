@@ -304,7 +304,6 @@ class Transfer:
     async def _serve_blocks(self, call: Call) -> AsyncIterator[bytes]:
         self._receiver_of(call)
         fetch = request_of(call, Fetch)
-        part_size = self._offer.part_size if fetch.takes_parts else 0
         for numbers in fetch.batches:
             try:
                 batch, _ = self._source.manifest.batch(numbers)
@@ -313,7 +312,7 @@ class Transfer:
                 raise ServiceError(error) from None
             except OSError as error:
                 raise ServiceError(f"the sender cannot read {describe(error)}") from None
-            async for part in self._bandwidth.paced(data, part_size):
+            async for part in self._bandwidth.paced(data, self._offer.part_size):
                 yield part
 
 

@@ -99,12 +99,12 @@ class Offer(Value):
 
 
 class Fetch(Value):
-    """A request for blocks. Each batch is one item of the answer."""
+    """A request for blocks. Each batch is one item of the answer, unless the sender cuts it into `Offer.part_size`."""
 
     transfer: _TransferId
     batches: _Batches
     takes_parts: bool = False
-    """Whether each batch is cut into items of `Offer.part_size` instead. The last is shorter, and may be empty."""
+    """Whether the offer has a `part_size`. Senders of 0.3.0 cut the batches into parts only if this is set."""
 
 
 class Job(Value):

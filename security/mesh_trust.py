@@ -47,10 +47,6 @@ class MeshTrust:
             self._psks = used, [secret.derive("noise psk", self._mesh) for secret in used]
         return self._psks[1]
 
-    def server_security(self) -> NoiseServer:
-        """Return the security settings for sockets that accept members."""
-        return self._noise_server(self)
-
     def _noise_server(self, authenticator: Authenticator) -> NoiseServer:
         return NoiseServer(self.keys, authenticator, psk=self.psks()[0], psks=self.psks)
 

@@ -31,9 +31,6 @@ class CertifiedAccess(AccessPolicy):
             return True
         return self.may_receive(publisher, topic)  # `may_receive` reports the refusal.
 
-    def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
-        return self._permissions.may_publish(publisher, prefix)
-
     def topics_to_publish(self) -> Patterns:
         return self._trust.permissions_of(None).publish
 

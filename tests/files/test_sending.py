@@ -6,7 +6,6 @@ from contextlib import AsyncExitStack
 
 import pytest
 from aiohttp import ClientSession, web
-from msgspec.structs import replace
 
 import covey
 import covey.blocking
@@ -225,26 +224,15 @@ async def test_a_sender_that_stays_reads_the_source_again_for_a_machine_that_joi
     assert read_tree(tmp_path / "slow/data") == TREE
 
 
-@pytest.mark.parametrize("takes_parts", [True, False])
-async def test_everything_that_a_limited_sender_sends_is_counted(
-    start, source, tmp_path, monkeypatch, takes_parts
-):
+async def test_everything_that_a_limited_sender_sends_is_counted(start, source, tmp_path, monkeypatch):
     taken = []
     take = Bandwidth.take
     monkeypatch.setattr(Bandwidth, "take", lambda link, size: taken.append(size) or take(link, size))
-    if not takes_parts:  # An earlier receiver ignores the field.
-        init = Download.__init__
-
-        def init_without_parts(download, *arguments):
-            init(download, *arguments)
-            download._offer = replace(download._offer, part_size=0)
-
-        monkeypatch.setattr(Download, "__init__", init_without_parts)
     await start("a", "a")
     (result,) = await covey.send_files(await start("head"), source, bwlimit="20MB", wait=PATIENT)
     assert read_tree(tmp_path / "a/data") == TREE
     assert sum(taken) > result.received
-    assert (max(taken) < MIB) == takes_parts
+    assert max(taken) < MIB
 
 
 async def test_machines_of_one_name_count_as_two_and_one_failure_spares_the_other(start, source, tmp_path):

@@ -20,6 +20,10 @@ def member(mesh: str = "lab", secret: Secret = SECRET) -> MeshTrust:
     return MeshTrust(secret, mesh)
 
 
+def server_of(trust: MeshTrust) -> Security:
+    return trust._noise_server(trust)
+
+
 def mechanism_of(security: Security, name: str, metadata: dict[str, bytes]) -> Mechanism:
     """Return the mechanism `name` that a `Security` creates."""
     chosen = security.new_mechanism(metadata).for_peer(name)
@@ -43,7 +47,7 @@ def meet(client: Security, server: Security) -> tuple[Mechanism, Mechanism]:
 
 def test_members_connect_without_knowing_each_others_keys() -> None:
     alice, bob = member(), member()
-    one, two = meet(alice.client_security(bob.keys.public_bytes), bob.server_security())
+    one, two = meet(alice.client_security(bob.keys.public_bytes), server_of(bob))
     assert are_ready(one, two)
     assert two.user_id == alice.keys.public
     assert {name: two.peer_metadata[name] for name in DEALER} == DEALER
@@ -54,16 +58,16 @@ def test_members_connect_without_knowing_each_others_keys() -> None:
 def test_other_meshes_and_secrets_are_kept_out(outsider: MeshTrust) -> None:
     bob = member()
     with pytest.raises(HandshakeFailed):
-        meet(outsider.client_security(bob.keys.public_bytes), bob.server_security())
+        meet(outsider.client_security(bob.keys.public_bytes), server_of(bob))
     with pytest.raises(HandshakeFailed):
-        meet(bob.client_security(outsider.keys.public_bytes), outsider.server_security())
+        meet(bob.client_security(outsider.keys.public_bytes), server_of(outsider))
 
 
 @pytest.mark.promise("guests")
 def test_members_use_only_noise() -> None:
     alice, bob = member(), member()
     assert alice.client_security(bob.keys.public_bytes).new_mechanism(DEALER).names == ("NOISE",)
-    server = bob.server_security().new_mechanism(ROUTER)
+    server = server_of(bob).new_mechanism(ROUTER)
     assert server.names == ("NOISE",)
     assert server.for_peer("CURVE") is None
 
@@ -71,7 +75,7 @@ def test_members_use_only_noise() -> None:
 def test_noise_accepts_only_the_expected_server() -> None:
     alice, bob, carol = member(), member(), member()
     with pytest.raises(HandshakeFailed, match="a different key than expected"):
-        meet(alice.client_security(carol.keys.public_bytes), bob.server_security())
+        meet(alice.client_security(carol.keys.public_bytes), server_of(bob))
 
 
 def test_a_server_key_must_be_a_valid_public_key() -> None:
@@ -81,5 +85,5 @@ def test_a_server_key_must_be_a_valid_public_key() -> None:
 
 def test_hides_its_secrets() -> None:
     trust = member()
-    for thing in (trust, trust.server_security(), trust.client_security(trust.keys.public_bytes)):
+    for thing in (trust, server_of(trust), trust.client_security(trust.keys.public_bytes)):
         assert trust.keys.secret not in repr(thing)
