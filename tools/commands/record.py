@@ -324,11 +324,11 @@ async def _save(node: Node, buffer: RingBuffer, output: Path, kept: list[TopicMe
 
 async def _kept(node: Node, patterns: _Patterns, *, timeout: float | None) -> list[TopicMessage[Any]]:
     """Return the kept values. With a timeout, those that are late are left out."""
-    from covey.mesh.internal import even_if_incomplete
+    from covey.mesh.internal import even_if_incomplete, kept_values
 
     messages = []
     for pattern in patterns.texts:
-        lookup = node.get(pattern, exact=patterns.exact, timeout=timeout)
+        lookup = kept_values(node, pattern, exact=patterns.exact, timeout=timeout)
         messages += await (lookup if timeout is None else even_if_incomplete(lookup))
     return messages
 

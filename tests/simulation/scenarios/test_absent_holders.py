@@ -7,6 +7,7 @@ import pytest
 
 from covey import IncompleteResult, OptionError
 from covey.mesh.headers import HEADER_BRIDGE
+from covey.mesh.internal import kept_values
 from covey.mesh.topics.state import retained_topics
 from covey.tools.commands import clear, get, pub
 from tests.simulation import simulated
@@ -251,3 +252,16 @@ async def test_a_topic_with_values_below_it_may_be_cleared_again(world, tmp_path
     with pytest.raises(OptionError, match="values below it"):
         await writer.run(writer.node.clear("house"))
     assert await read(writer, "get", "house/") == [b"1"]
+
+
+@simulated
+async def test_bridges_and_recorders_do_not_wait_for_a_remembered_pattern(world, tmp_path):
+    house = House(world, tmp_path)
+    keeper, gateway = await start(house, "keeper", b"21"), await house.node("reader")
+    assert await read(gateway, "get", "house/") == [b"21"]
+    await keeper.exit()
+    gateway = await restarted(gateway)
+    await asyncio.sleep(5)
+    async with asyncio.timeout(1):
+        assert await gateway.run(kept_values(gateway.node, "house/", exact=False)) == []
+    assert await read(gateway, "get", "house/") == INCOMPLETE
