@@ -3,6 +3,7 @@
 The files lack a removal that happened while this account ran nothing, or that only read-only services have followed.
 """
 
+import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -22,36 +23,47 @@ _WAIT = timeouts.Default(1.0)
 
 
 def caught_up(secret: Secret, **settings: Any) -> Secret:
+    """Run `catch_up` in a command that has no event loop yet."""
+
+    async def run() -> int:
+        nonlocal secret
+        secret = await catch_up(secret, **settings)
+        return 0
+
+    if _is_listed(secret) and (status := run_interruptible(run)):
+        raise SystemExit(status)
+    return secret
+
+
+async def catch_up(secret: Secret, **settings: Any) -> Secret:
     """Return the current form of a secret, and store what the running members know. Without them, the files decide.
 
     Args:
         settings: arguments for `Node`, except the credentials.
     """
-    if secret.member is None or not secret.member.is_member:
+    if not _is_listed(secret):
         return secret
     from covey.mesh.node import Node
 
     from .survey import take_survey
 
     settings.setdefault("name", default_name(click.get_current_context()))
-
-    async def meet() -> int:
-        # A seed's port belongs to the agent that runs on this machine.
-        settings.update(trust=Secret.load(secret.path), gossip_bind=None)
-        async with Node(**settings) as node:
-            with suppress(CoveyError):  # The files then say that this machine was removed.
-                await take_survey(node, _WAIT)
-        return 0
-
     try:
+        # A seed's port belongs to the agent that runs on this machine.
+        settings.update(trust=await asyncio.to_thread(Secret.load, secret.path), gossip_bind=None)
         with _without_warnings():
-            if status := run_interruptible(meet):
-                raise SystemExit(status)
+            async with Node(**settings) as node:
+                with suppress(CoveyError):  # The files then say that this machine was removed.
+                    await take_survey(node, _WAIT)
     except (CoveyError, OSError) as error:
         write_notice(f"the members were not asked whether the secret has changed: {error}")
-    current = Secret.load(secret.path)
+    current = await asyncio.to_thread(Secret.load, secret.path)
     current.source = secret.source
     return current
+
+
+def _is_listed(secret: Secret) -> bool:
+    return secret.member is not None and secret.member.is_member
 
 
 @contextmanager

@@ -88,7 +88,7 @@ async def test_any_member_lists_the_machines_that_are_off(paired):
 @pytest.mark.promise("durable")
 async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     office, cellar, spare, laptop = await paired("office", "cellar", "spare", "laptop")
-    await cellar.serve()
+    service = await cellar.serve()
     assert await office.may_call(cellar)
     outdated_code = (await (await spare.start("invite", "--json")).read_json())["codes"][0]
     removal = await office.run("remove", "laptop", "--json")
@@ -98,8 +98,12 @@ async def test_a_removed_machine_stays_out_until_it_is_paired_again(paired):
     again = await office.run("remove", "laptop")
     assert (again.status, "already removed: laptop" in again.errors) == (0, True)
 
+    # The inviter would learn of the removal from a running member.
+    service.terminate()
+    await service.finish()
     refused = await cellar.run("join", outdated_code, "--replace")
     assert (refused.status, "has missed a change" in refused.errors) == (2, True)
+    await cellar.serve()
     assert await spare.may_call(cellar)
     assert all(member["is_current"] for member in await office.members())
 
@@ -156,6 +160,18 @@ async def test_without_a_node_the_files_decide(paired):
     assert (printed.status, printed.output, expected.errors) == (0, expected.output, "")
     (line,) = printed.errors.splitlines()
     assert "the members were not asked" in line
+
+
+async def test_an_invitation_that_waits_during_a_removal_hands_out_the_new_secret(paired):
+    office, cellar, laptop = await paired("office", "cellar", "laptop")
+    await office.serve()
+    inviting = await cellar.start("invite", "--json")
+    code = (await inviting.read_json())["codes"][0]
+    await office.run("remove", "laptop")
+    await laptop.run("join", code, "--name", "laptop")
+    assert (await inviting.finish()).status == 0
+    assert laptop.secret() == office.secret()
+    assert await laptop.may_call(office)
 
 
 async def test_pairing_again_does_not_hide_the_machines_membership(paired, tmp_path):

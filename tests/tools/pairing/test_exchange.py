@@ -61,7 +61,8 @@ def pair(monkeypatch, loopback):
         monkeypatch.setattr(Invitation, "_announce", announce)
         monkeypatch.setattr(Search, "__aenter__", AsyncMock())
         invitation = functools.partial(Invitation, (loopback,))
-        inviting = invite._invite(invitation, lambda _: None, lambda: offer, approval, as_json=False)
+        current_offer = AsyncMock(return_value=offer)
+        inviting = invite._invite(invitation, lambda _: None, current_offer, approval, as_json=False)
         return await asyncio.gather(inviting, join(), return_exceptions=True)
 
     return pair
