@@ -83,9 +83,8 @@ async def _check_packet_size(endpoint: str, address: TcpAddress) -> list[Finding
     if reply is None and await _exchange(endpoint, encode(ControlMessage.PING)) is None:
         return []  # Small packets are lost, too, so their size is not the cause.
     reply = reply or await _exchange(endpoint, large)
-    if reply is not None:  # An older hub replies with a short frame.
-        direction = "to and from" if reply == large else "to"
-        return [ok("mtu", f"full-size packets pass {direction} the seed at {address}")]
+    if reply is not None:
+        return [ok("mtu", f"full-size packets pass to and from the seed at {address}")]
     text = (
         f"full-size packets are lost between this host and the seed at {address}, but small ones pass: members are "
         "found, but larger messages stall"

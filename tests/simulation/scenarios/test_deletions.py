@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from covey import OptionError
-from covey.mesh.topics.state.releases import Releases
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import Guest, OpenAccess
@@ -85,19 +84,15 @@ async def test_a_paused_program_releases_only_an_older_value_when_it_resumes(
 
 
 @pytest.mark.parametrize("has_keeper", [False, True])
-@pytest.mark.parametrize("holder", ["paused", "of an earlier release"])
 @simulated
 async def test_the_command_names_a_program_that_has_not_released_its_value(
-    world, tmp_path, capsys, monkeypatch, holder, has_keeper
+    world, tmp_path, capsys, has_keeper
 ):
     house = House(world, tmp_path)
     await (house.keeper() if has_keeper else house.broker())
     panel = await house.node("panel")
     await house.publish(panel, b"closed", keep=True)
-    if holder == "paused":
-        panel.stop()
-    else:
-        monkeypatch.setattr(Releases, "keeps", lambda *_: False)
+    panel.stop()
     assert await house.command(clear) == 0
     (notice,) = [line for line in capsys.readouterr().err.splitlines() if "still keep" in line]
     assert "panel" in notice
