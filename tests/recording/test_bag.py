@@ -108,16 +108,17 @@ def test_the_remaining_files_of_a_bag_are_read(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("begin", [b"SQLite format 3\0", b"#ROSBAG V2.0\n"])
 def test_unsupported_formats_are_identified(begin: bytes, tmp_path: Path) -> None:
-    (tmp_path / "run").write_bytes(begin + bytes(100))
+    (tmp_path / "run.db3").write_bytes(begin + bytes(100))
     with pytest.raises(InvalidValue, match="convert` converts"):
-        values(tmp_path / "run")
+        values(tmp_path / "run.db3")
 
 
 def test_a_keepers_file_is_not_called_a_bag(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "keeper.db")) as database:
+        database.execute("PRAGMA journal_mode = WAL")
         database.execute(f"PRAGMA application_id = {schema._APPLICATION}")
-    with pytest.raises(InvalidValue, match="keeper's or broker's file"):
-        values(tmp_path / "keeper.db")
+        with pytest.raises(InvalidValue, match="keeper's or broker's file"):
+            values(tmp_path / "keeper.db")
 
 
 def test_the_name_of_a_recording_does_not_matter(tmp_path: Path) -> None:
