@@ -5,6 +5,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from multiprocessing import get_all_start_methods
+from unittest.mock import Mock
 
 import pytest
 
@@ -65,11 +66,12 @@ def test_the_guides_test_of_a_pulled_cable_passes(covey_network):
     names["test_the_screen_notices_a_lost_camera"](covey_network)
 
 
-@pytest.mark.parametrize("fails", [False, True])
-async def test_a_misspelt_name_is_an_error_that_lists_the_nodes(covey_network, fails):
+@pytest.mark.parametrize("failure", [None, AssertionError, pytest.fail.Exception])
+async def test_a_misspelt_name_is_an_error_that_lists_the_nodes(covey_network, failure):
+    block = Mock(side_effect=failure)
     async with covey.Node("camera"):
         with pytest.raises(LookupError, match=r"'camra'.*\['camera'\]"), covey_network.cut("camera", "camra"):
-            assert not fails
+            block()
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, asyncio.CancelledError])

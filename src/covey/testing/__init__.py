@@ -13,6 +13,7 @@ For pytest, the fixture `covey_network` does the same for one test. It is availa
 import os
 import random
 import socket
+from asyncio import CancelledError
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from contextlib import ExitStack, contextmanager
 from itertools import chain
@@ -62,9 +63,10 @@ class Network:
         with self._switch.cut(names):
             try:
                 yield
-            except (
-                Exception
-            ):  # A misspelt name is the likely reason. Ctrl-C and cancellations pass unchanged.
+            except KeyboardInterrupt, CancelledError:
+                raise
+            except BaseException:
+                # A misspelt name is the likely reason. `pytest.raises` fails with a `BaseException`.
                 _check_names(names, self._switch.names())
                 raise
             _check_names(names, self._switch.names())
