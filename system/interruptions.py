@@ -78,6 +78,11 @@ class Interruptions:
                 with suppress(ValueError):  # Another thread's garbage collector is ending an abandoned task.
                     replace_python_handler(number, wrapper.handler)
 
+    def count_earlier(self, age: float) -> None:
+        """Count a first signal that has arrived `age` seconds ago, before the `with` block."""
+        self.count = 1
+        self._counted_at = self._loop.time() - age
+
     @asynccontextmanager
     async def until_next(self) -> AsyncIterator[None]:
         """Cancel the block at the next signal, and continue after it."""

@@ -119,11 +119,10 @@ def is_exit_by_signal(error: BaseException | None) -> bool:
     return (isinstance(error.code, int) and error.code > 128) or _comes_from_handler(error)
 
 
-def time_since_signal() -> float:
-    """Return the seconds since the last signal that has told this program to stop; 0 if none is known."""
-    now = monotonic()
+def time_since_signal() -> float | None:
+    """Return the seconds since the last signal that has told this program to stop; None if none is known."""
     times = [*sigterm_times, *(stop.received_at for stop in _active if stop.received)]
-    return now - max(times, default=now)
+    return monotonic() - max(times) if times else None
 
 
 def _stands_for_stop(cancellation: asyncio.CancelledError) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +14,7 @@ from covey.mesh.members.last_look import LastLook
 from covey.mesh.members.reach import Receivers, Subscribers
 from covey.mesh.topics.manager import Topics
 from covey.mesh.trust.enforcer import Enforcer
+from covey.system.interruptions import note_signal
 from covey.system.signals import Ending, StopSignals, ending_of
 from covey.util import timeouts
 from tests.simulation import simulated
@@ -289,13 +291,17 @@ async def interrupt(node, causes, *, is_leaving, grace=None):
         await has_failed.wait()
         raise OSError("the sensor is gone")
 
+    def send(name):
+        note_signal(signal.Signals[name])
+        stop(signal.Signals[name])
+
     async def main():
         async with asyncio.TaskGroup() as tasks:
             user = tasks.create_task(use_node())
             tasks.create_task(fail())
             actions = {"failure": has_failed.set, "cancel": user.cancel}
             for number, cause in enumerate(causes, 1):
-                action = actions.get(cause) or (lambda cause=cause: stop(signal.Signals[cause]))
+                action = actions.get(cause) or partial(send, cause)
                 loop.call_later(number / 2, action)
             await asyncio.wait([user])
             has_failed.set()
@@ -316,6 +322,8 @@ async def interrupt(node, causes, *, is_leaving, grace=None):
         (["SIGINT"], None, False),
         (["cancel"], None, False),
         (["SIGTERM", "cancel"], None, False),
+        (["SIGTERM", "SIGTERM"], None, False),
+        (["SIGTERM", "SIGINT"], None, False),
     ],
     ids=str,
 )
