@@ -8,12 +8,14 @@ import sysconfig
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 from msgspec.structs import replace
 
 from covey.errors import CoveyError
 from covey.mesh.config import checked_mesh
 from covey.security.member_files import SECRET_FILE, SYSTEM_GROUP, Store, make_folder, memberships, modes_in
 from covey.security.secret import Secret
+from covey.security.trust.authority import KEY_FILE
 from covey.system.accounts import group_id, group_name, invoking_account, is_personal_group, own_uid
 from covey.system.permissions import is_shared_folder
 from covey.tools.advice import printable
@@ -55,6 +57,8 @@ def command(code: str | None, mesh: str | None, *, is_new: bool, yes: bool, undo
     """
     if sum((bool(code), is_new, undo)) > 1:
         raise click.UsageError("give only one of a code, --new and --undo")
+    if code and click.get_current_context().get_parameter_source("mesh") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("the code selects the mesh, so omit --mesh")
     if own_uid() != 0 or not os.path.isdir("/run/systemd/system"):
         raise CoveyError("this command needs sudo and systemd; for other supervisors, see docs/deployment.md")
     if undo:
@@ -166,8 +170,9 @@ def _install(mesh: str, store: Store) -> int:
     units.run("systemctl", "daemon-reload")
     units.run("systemctl", "enable", "--quiet", AGENT.name, TIMER.name)
     units.restart_if_outdated(TIMER.name, TIMER)
-    # pip writes this module again with each upgrade, and a pairing may have replaced the agent's keys.
-    units.restart_if_outdated(AGENT.name, AGENT, Path(__file__), *_RECEIPTS.glob("*"))
+    # pip writes this module again with each upgrade, and a pairing or a request may have replaced the agent's keys.
+    keys = Path(store.folder(mesh)).glob(KEY_FILE)
+    units.restart_if_outdated(AGENT.name, AGENT, Path(__file__), *keys, *_RECEIPTS.glob("*"))
     if _writes_resolver():
         text = f"[Resolve]\nDNS=127.0.0.1:{DNS_PORT}\nDomains=~{domain_of(mesh, None)}\n"
         units.write_marked(_RESOLVER, text)

@@ -19,7 +19,12 @@ def pair(store, *meshes):
 
 @pytest.mark.parametrize(
     ("arguments", "reason"),
-    [("--new", "needs sudo"), ("--undo", "needs sudo"), ("69-bacon-zenith --new", "only one of")],
+    [
+        ("--new", "needs sudo"),
+        ("--undo", "needs sudo"),
+        ("69-bacon-zenith --new", "only one of"),
+        ("69-bacon-zenith --mesh lab", "omit --mesh"),
+    ],
 )
 def test_it_refuses_before_it_looks_at_the_machine(arguments, reason, monkeypatch, capsys):
     monkeypatch.setattr(install, "own_uid", lambda: 1000)
