@@ -44,11 +44,26 @@ def link(*, is_open: bool = True) -> tuple[DualStack, Speaker, Speaker, Speaker]
 @pytest.mark.parametrize("is_open", [True, False])
 def test_the_device_is_met_by_ipv6_and_other_neighbours_stay_with_ipv4(is_open: bool) -> None:
     air, desktop, neighbour, device = link(is_open=is_open)
+    neighbour.announcer.detour = lambda _place: ALL_NODES  # A router connects it to the desktop's subnet.
     air.announce(device)
     air.pass_time(2)
     assert desktop.places[device.uuid].host == link_local(device).host
     assert desktop.places[neighbour.uuid].host == neighbour.place.host
     assert neighbour.places[desktop.uuid].host == desktop.place.host
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_peer_that_falls_back_to_an_automatic_address_moves_to_ipv6(is_open: bool) -> None:
+    air, desktop, device, _ = link(is_open=is_open)
+    assert desktop.places[device.uuid].host == device.place.host
+    air.misaddressed = device
+    device.announcer.detour = lambda place: None if ":" in place.host else ALL_NODES
+    for _ in range(5):
+        air.announce(desktop)  # The device still hears these broadcasts.
+        desktop.hear(device.announcer.announcement(air.now), link_local(device))
+        air.pass_time(1)
+    assert desktop.places[device.uuid].host == link_local(device).host
+    assert device.places[desktop.uuid].host == link_local(desktop).host
 
 
 def test_a_device_without_ipv6_is_named_and_causes_ever_fewer_multicasts() -> None:
