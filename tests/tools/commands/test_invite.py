@@ -78,6 +78,12 @@ async def test_the_printed_command_is_complete(machine):
     assert (await inviting.readline()).endswith(" --replace --system")
 
 
+async def test_a_machine_is_also_told_how_to_install(machine):
+    inviting = await machine("kitchen", "invite", "--new", "--system")
+    code = (await inviting.readline()).split()[-2]
+    assert (await inviting.readline()).endswith(f": sudo /opt/covey/bin/covey install {code}")
+
+
 async def test_join_refuses_to_replace_another_membership_than_the_one_in_use(machine, tmp_path):
     path = Path(os.environ["COVEY_SYSTEM_DIR"], "lab", "secret")
     path.parent.mkdir(parents=True)
