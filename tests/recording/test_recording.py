@@ -1,6 +1,7 @@
 import asyncio
 import json
 import logging
+import threading
 from pathlib import Path
 
 import numpy
@@ -14,6 +15,7 @@ from covey.mesh.topics.properties import encode_properties
 from covey.mesh.values.codec import Encoding
 from tests.recording.messages import BEGIN, message, write
 from tests.tools.fakes import peer
+from tests.waiting import until
 
 HOSTILE = "<img src=x onerror=alert(1)>/\x1b[2J\x00\u202e" + "x" * 10_000
 
@@ -167,3 +169,24 @@ def test_the_any_encoding_is_resolved_when_recording(tmp_path: Path) -> None:
     read = [message for _, message in covey.open_recording(write(tmp_path / "a.mcap", with_others)).read()]
     assert [message.value for message in read] == [21.5, "on", b"\xff", "on"]
     assert [message.data for message in read] == [b"21.5", b"on", b"\xff", b"on"]
+
+
+async def test_a_reader_can_be_cancelled_while_its_thread_reads(tmp_path, monkeypatch) -> None:
+    is_reading = threading.Event()
+    may_continue = threading.Event()
+
+    def read_slowly(*_arguments, **_options):
+        is_reading.set()
+        may_continue.wait(60)
+        yield from ()
+
+    write(tmp_path / "run.mcap", [message("t", 1)])
+    recording = covey.open_recording(tmp_path / "run.mcap")
+    monkeypatch.setattr(type(recording), "read", read_slowly)
+    reading = asyncio.ensure_future(anext(aiter(recording)))
+    await until(is_reading.is_set)
+    reading.cancel()
+    await asyncio.wait([reading], timeout=0.1)
+    may_continue.set()
+    with pytest.raises(asyncio.CancelledError):
+        await reading
