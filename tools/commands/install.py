@@ -17,6 +17,7 @@ from covey.security.member_files import SECRET_FILE, SYSTEM_GROUP, Store, make_f
 from covey.security.secret import Secret
 from covey.security.trust.authority import KEY_FILE
 from covey.system.accounts import group_id, group_name, invoking_account, is_personal_group, own_uid
+from covey.system.entries import make_folders
 from covey.system.permissions import is_shared_folder
 from covey.tools.advice import printable
 from covey.tools.catalog.domain import DNS_PORT, domain_of
@@ -148,7 +149,7 @@ def _join(code: str, store: Store) -> str:
         advice = "; to use this machine's membership, omit the code" if store.meshes() else ""
         raise CoveyError(f"the pairing failed, so nothing was installed{advice}")
     mesh: str = json.loads(done.stdout)["mesh"]
-    _RECEIPTS.mkdir(exist_ok=True)
+    make_folders(str(_RECEIPTS), 0o755)
     _receipt(code).write_text(mesh)
     return mesh
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from covey.errors import CoveyError
 from covey.security.key_file import write_key_file
+from covey.system.entries import make_folders
 from covey.system.shell import shell_command
 from covey.tools.catalog.domain import DNS_PORT
 
@@ -39,7 +40,7 @@ def is_ours(path: Path) -> bool:
 def write_marked(path: Path, text: str) -> None:
     """Write a file atomically. One that has this text keeps its time, so that its service is not restarted."""
     if not path.exists() or path.read_bytes() != (_MARK + text).encode():
-        path.parent.mkdir(exist_ok=True)
+        make_folders(str(path.parent), 0o755)
         write_key_file(path, _MARK + text, secret=False, overwrite=is_ours(path))
 
 
