@@ -17,6 +17,7 @@ from covey.tools.options import default_name
 from covey.tools.output import write_notice
 from covey.tools.signals import run_interruptible
 from covey.util import timeouts
+from covey.util.logs import get_logger
 
 _WAIT = timeouts.Default(1.0)
 """Seconds to look for members. The search goes on for as long as they keep answering."""
@@ -69,7 +70,7 @@ def _is_listed(secret: Secret) -> bool:
 @contextmanager
 def _without_warnings() -> Iterator[None]:
     """Hide the warnings of a node that the user has not asked for, except with --verbose."""
-    logger = logging.getLogger("covey")
+    logger = get_logger("covey")
     level = logger.level
     if logger.getEffectiveLevel() == logging.WARNING:
         logger.setLevel(logging.ERROR)
