@@ -228,6 +228,15 @@ def cycles(monkeypatch):
             burst._stop_timer()
         helper().check_later(loop, 0)
 
+    def has_checked():
+        # A check that began earlier has read the patched tick, and may set it again.
+        with loop.lock:
+            if loop.is_check_pending:
+                helper().check_later(loop, 0)
+            return not loop.is_check_pending
+
+    blocking_until(has_checked)
+
 
 @pytest.fixture(params=["Pub", "XPub", "Radio"])
 def publisher(request):
