@@ -38,7 +38,7 @@ OTHER_LIMITS = {
     "mesh.topics.storage.store._MAX_DEPARTED": 1,
     "mesh.topics.state.withdrawals._MAX_BYTES": 500,
     "mqtt.exchange.retention.reversals.MAX_DEATHS": REMEMBERED,
-    "tools.web.lost_nodes._TTL": 100,
+    "tools.web.lost_nodes.TTL": 100,
     "tools.web.status._MAX_EVENTS": REMEMBERED,
     "tools.web.updates._MAX_TOPICS": REMEMBERED,
 }
