@@ -114,6 +114,13 @@ async def test_mdns_waits_longer_when_more_peers_arrive(monkeypatch: pytest.Monk
     assert now == pytest.approx(100 + 0.5 * 0.003 * 3**2)
 
 
+@pytest.mark.parametrize(("peers", "longest"), [(50, 7.5), (100, 500), (1000, 1800)])
+def test_mdns_starts_soon_among_fifty_peers_and_is_spread_out_among_more(peers, longest) -> None:
+    context = DiscoveryContext((), None, "lab", peer_count=lambda: peers)
+    late = DelayedMdns(Announcement(uuid4(), 4000), seen_by_nobody, context)
+    assert late._max_jitter() == pytest.approx(longest)
+
+
 def node(**options: object) -> Node:
     return Node(interface="lo", **options)  # type: ignore[arg-type]
 
