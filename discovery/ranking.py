@@ -1,15 +1,10 @@
 """Sorts a node's endpoints into the order in which to try them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, InterfaceError
-
-if TYPE_CHECKING:
-    from covey.system.interface_record import Interface
+from covey.system.interface_record import Interface
 
 _SAME_HOST, _SAME_NETWORK, _SAME_LINK, _ELSEWHERE, _OTHER_LOOPBACK = range(5)
 

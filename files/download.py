@@ -1,13 +1,11 @@
 """One transfer on a receiver: follows the sender's orders, and reports its progress."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -20,7 +18,8 @@ from covey.errors import (
     ServiceError,
     TransferError,
 )
-from covey.mesh.peer import Liveness
+from covey.mesh.node import Node
+from covey.mesh.peer import Liveness, Peer
 from covey.util.cycles import cancel_and_release
 from covey.util.timers import wait_event
 from covey.util.unexpected import run_until_one_ends
@@ -34,10 +33,6 @@ from .store import Store
 from .trees import describe
 from .wire import Channels, Fetch, Hello, Job, Offer, Order, Phase, Report, Verdict
 from .worker import Worker
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
 
 _SENDER_TIMEOUT: Final = 15.0
 """Seconds of silence after which a receiver releases the name for other senders. A sender that returns calls again."""

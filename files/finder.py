@@ -1,20 +1,15 @@
 """Finds the machines of a transfer among the members, and keeps its destinations up to date."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.internal import absent_providers, agents_in_maintenance, recipients_of
+from covey.mesh.node import Node
+from covey.mesh.peer import Peer
 
 from .calls import machine_name, without_command
 from .destinations import Destinations, Machine
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
 
 
 class Finder:

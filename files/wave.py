@@ -1,12 +1,10 @@
 """Publishes each block once, to the machines that get multicast and keep up. All others fetch their blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from covey.errors import PermissionDenied
@@ -16,15 +14,13 @@ from covey.mesh.internal import (
     multicast_receivers,
     multicast_threshold,
 )
+from covey.mesh.node import Node
 from covey.util.logs import get_logger
 from covey.util.timers import wait_event
 
 from .block_sets import in_one_and_in_several, joined, numbers_in, set_of
 from .scheduler import MAX_SILENCE, Receiver, Scheduler
 from .wire import Order, Phase
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
 
 _log = get_logger(__name__)
 _MIN_MEMBERS: Final = 2

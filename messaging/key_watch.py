@@ -1,18 +1,12 @@
 """Disconnects the peers whose keys have been removed from a `CertificateDirectory`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from covey.system.file_watch import FileWatch
+from covey.transports.authentication import Spawner
 
 from .authenticators import CertificateDirectory
-
-if TYPE_CHECKING:
-    from covey.transports.authentication import Spawner
-
-    from .pipe import Pipe
+from .pipe import Pipe
 
 _INTERVAL = 1.0
 """Seconds between looks at a directory, and for which a change must last. A tool may be rewriting a file, and a client

@@ -1,15 +1,15 @@
 """The broker: its parts, and the operations that MQTT connections and the HTTP API call."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from covey.mesh.internal import check_single_topic
+from covey.mesh.node import Node
+from covey.mesh.services.stream_reader import AnswerStream
 from covey.mesh.values.codec import EncodingName
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
@@ -22,6 +22,7 @@ from .cluster.brokers import OtherBrokers
 from .cluster.cluster import Cluster
 from .cluster.handover import Handover
 from .exchange.exchange import Exchange
+from .exchange.services import ClientAnswer
 from .protocol.filters import CALL, RESERVED, STATUS
 from .protocol.messages import Batch
 from .protocol.packets import (
@@ -43,12 +44,6 @@ from .sessions.router import Router
 from .sessions.session import ClientSession, Subscription
 from .sessions.sessions import Sessions
 from .status import StatusTopics
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.services.stream_reader import AnswerStream
-
-    from .exchange.services import ClientAnswer
 
 _CHECK_INTERVAL = 0.5
 """Seconds between checks for silent clients and revoked guests. MQTT's keep-alive counts in whole seconds, so this is

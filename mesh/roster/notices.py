@@ -1,24 +1,19 @@
 """Sends and hears the notices on a node's links. Only a list with a removal sends datagrams."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable
 from functools import lru_cache
 from math import inf
-from typing import TYPE_CHECKING
 
+from covey.discovery.sighting import Place
 from covey.security.mesh_seals import ANNOUNCEMENT_MAGIC, AnnouncementSealer
 from covey.security.roster.notice import NoticeSealer
 from covey.security.sodium import NONCE_SIZE
 from covey.util.bounded import BoundedTable
 from covey.util.rate_limits import TokenBucket
 
-if TYPE_CHECKING:
-    from covey.discovery.sighting import Place
-
-    from .host import Keeper
+from .host import Keeper
 
 _INTERVAL = 2.0
 """Seconds between the notices on a link that has nodes with another secret. One member speaks for all."""

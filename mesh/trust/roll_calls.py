@@ -4,20 +4,15 @@ Only a certified member may learn what another one announces. So a roll call has
 owner of that certificate's key can read the answer. The call thus needs no signature.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce import wire
 from covey.discovery.announce.roll_call import ROLL_CALL_PREFIX, Description, RollCalls
 from covey.security.sodium import AeadKey
-
-if TYPE_CHECKING:
-    from covey.security.trust.announcement_secrets import EpochKeys
-    from covey.security.trust.signed_seal import MemberAnnouncements
+from covey.security.trust.announcement_secrets import EpochKeys
+from covey.security.trust.signed_seal import MemberAnnouncements
 
 _NONCE_SIZE = 24
 _CONTENT_AT = len(ROLL_CALL_PREFIX) + _NONCE_SIZE

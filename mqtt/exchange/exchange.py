@@ -1,11 +1,9 @@
 """Publishing and subscribing: the path of a message between clients and the mesh."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container, Mapping
-from typing import TYPE_CHECKING
 
+from covey.mesh.node import Node
 from covey.util.logs import get_logger
 
 from ..protocol.filters import RESERVED, check_filter, split_share
@@ -21,9 +19,6 @@ from .mesh import MeshLink
 from .retention.brokers import Brokers
 from .retention.retention import Retention
 from .services import Services
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
 
 _log = get_logger(__name__)
 

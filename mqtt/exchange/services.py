@@ -5,8 +5,6 @@ its MQTT 5 response topic. A provider subscribes to `$serve/upper/+`, gets `$ser
 `$answer/17` or `$error/17`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
@@ -15,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 from covey.errors import (
     CallFailed,
@@ -26,7 +24,11 @@ from covey.errors import (
     ServiceError,
     original_text,
 )
+from covey.mesh.node import Node
+from covey.mesh.services.dispatcher import ServiceDispatcher
 from covey.mesh.services.messages import MAX_SERVICES
+from covey.mesh.services.server import Call
+from covey.mesh.services.stream_reader import AnswerStream
 from covey.mesh.services.tags import missing_tags_text
 from covey.mesh.values.codec import EncodingName, decode_value, encode_value
 from covey.mesh.values.json_values import exact_payload, typed_value_payload
@@ -55,12 +57,6 @@ from ..sessions.gate import called_service
 from ..sessions.router import Router
 from ..sessions.session import ClientRoute, ClientSession, Subscription
 from .abandoned_calls import AbandonedCalls
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.services.dispatcher import ServiceDispatcher
-    from covey.mesh.services.server import Call
-    from covey.mesh.services.stream_reader import AnswerStream
 
 _log = get_logger(__name__)
 MAX_CALLS = 1000

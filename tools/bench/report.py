@@ -1,20 +1,16 @@
 """Results of a case: medians, spread and ratios, as JSON, as a table and as a plot."""
 
-from __future__ import annotations
-
 import statistics
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 from xml.sax.saxutils import escape
 
 from rich import box
 from rich.console import Console
 from rich.table import Table
 
-if TYPE_CHECKING:
-    from .plan import Plan
+from .plan import Plan
 
 PLAIN_WIDTH = 110
 """Table width when the output is not a terminal."""

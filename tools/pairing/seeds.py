@@ -1,11 +1,8 @@
 """Inviting and joining through a seed, for machines in different networks."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from covey.discovery.relay.framing import CallAnswer
 from covey.discovery.relay.sequences import SequenceNumbers
@@ -14,13 +11,11 @@ from covey.discovery.relay.wire import Invite, JoinByCode, encode
 from covey.discovery.seeds import seed_endpoint
 from covey.endpoint import parse_tcp
 from covey.errors import CoveyError
+from covey.mesh.trust_mode import Trust
 from covey.system.descriptors import closing_on_error
 from covey.system.sockets import keep_alive
 from covey.transports.lookup import lookup
 from covey.util import timers
-
-if TYPE_CHECKING:
-    from covey.mesh.trust_mode import Trust
 
 _ANSWER_TIMEOUT = 5.0
 """Seconds for a seed to answer. That allows for two lost SYNs, and a person waits meanwhile."""

@@ -1,9 +1,7 @@
 """libzmq's CURVE and PLAIN socket options, and authentication by the program's ZAP handler."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmq.constants import SecurityMechanism, SocketOption
 
@@ -17,8 +15,7 @@ from covey.security.z85 import decode_z85
 from covey.transports.authentication import HandlerPolicy, with_authenticator
 from covey.transports.zap import ZAP_ENDPOINT, read_reply, request_frames
 
-if TYPE_CHECKING:
-    from .context import ContextState
+from .context import ContextState
 
 _KEYS = (SocketOption.CURVE_PUBLICKEY, SocketOption.CURVE_SECRETKEY, SocketOption.CURVE_SERVERKEY)
 _DEFAULTS: dict[int, Any] = {

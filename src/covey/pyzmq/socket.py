@@ -1,14 +1,13 @@
 """The base class of pyzmq's `Socket`."""
 
-from __future__ import annotations
-
 import errno
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import zmq
 from zmq.constants import Event
 from zmq.error import ZMQError
 
+from .context import Context
 from .core import Core
 from .errors import translated
 from .frame import Frame, memory_of
@@ -17,9 +16,6 @@ from .library import IPC_PATH_MAX_LEN
 from .monitor import Monitor
 from .options import get_option, set_option
 from .shortcuts import add_shortcuts
-
-if TYPE_CHECKING:
-    from .context import Context
 
 
 class Socket:
