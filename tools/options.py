@@ -11,8 +11,9 @@ from click.core import ParameterSource
 from msgspec.structs import replace
 
 from covey.errors import OptionError
-from covey.mesh.config import DEFAULT_MESH
-from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
+from covey.mesh.config import DEFAULT_MESH as DEFAULT_MESH
+from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, read_options
+from covey.mesh.environment import MeshOptions as MeshOptions
 from covey.mesh.port_range import DEFAULT_PORTS
 from covey.mesh.trust.choice import MODES
 from covey.system.shell import shell_command
@@ -20,18 +21,6 @@ from covey.util import timeouts
 
 from .durations import TimeRange
 from .passphrases import Passphrases, passphrase_options
-
-__all__ = [
-    "DEFAULT_MESH",
-    "MeshCommand",
-    "MeshOptions",
-    "interface_option",
-    "json_option",
-    "mesh_argument",
-    "mesh_options",
-    "ports_option",
-    "wait_option",
-]
 
 _SECTIONS: Final = {
     "Mesh": ("mesh", "interfaces", "name", "multicast", "ports", "evasive", "expired"),

@@ -13,23 +13,7 @@ from covey.util.values import Value
 
 from .zmtp.connection import ConnectionConfig
 from .zmtp.events import PeerProperties
-from .zmtp.frames import Message
-
-__all__ = [
-    "DiscardedReport",
-    "Link",
-    "LinkOwner",
-    "LinkReport",
-    "LinkSettings",
-    "LostReport",
-    "MalformedReport",
-    "Message",
-    "LinkReporter",
-    "AppearedReport",
-    "VanishedReport",
-    "message_size",
-    "total_size",
-]
+from .zmtp.frames import Message as Message
 
 
 class LostReport(Value):

@@ -40,25 +40,10 @@ from .certificate import (
 )
 from .fingerprint import Fingerprint
 from .issuer_folder import SIGNING_KEY_FILE, write_list_file
-from .membership import MEMBERSHIP_FILE, MEMBERSHIP_TITLE, Membership
+from .membership import MEMBERSHIP_FILE as MEMBERSHIP_FILE
+from .membership import MEMBERSHIP_TITLE, Membership
 from .node_ids import machine_mark
 from .signing import dearmor, find_armored, read_document
-
-__all__ = [
-    "KEY_FILE",
-    "MEMBERSHIP_FILE",
-    "REQUEST_FILE",
-    "REVOCATIONS_FILE",
-    "Authority",
-    "MemberDocuments",
-    "fallback_list_path",
-    "newer_list",
-    "remember_authority",
-    "rotation_in",
-    "read_existing",
-    "share_revocations",
-    "write_fallback_list",
-]
 
 KEY_FILE: Final = "key"
 REQUEST_FILE: Final = "request"
