@@ -1,7 +1,5 @@
 """Makes and checks the calls of a transfer, and names the machines at their ends."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 from uuid import UUID

@@ -1,7 +1,5 @@
 """One transfer on the sender: calls every receiver, and serves the manifest, the orders and the blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """Composes the advice on pairing machines or accounts, for nodes and for `covey doctor`."""
 
-from __future__ import annotations
-
 import os
 from shlex import quote
 from typing import TYPE_CHECKING

@@ -7,8 +7,6 @@ lists the files in a folder.
 
 # ruff: noqa: I001 - one import per module, not per name
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from covey.util.lazy_names import lazy_names

@@ -1,7 +1,5 @@
 """Replays a recording by publishing its messages with their original timing."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence

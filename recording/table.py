@@ -1,7 +1,5 @@
 """Converts messages to a table for numpy and pandas."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 

@@ -7,8 +7,6 @@ secret or name have a different key.
 Members are not protected from each other: every program that has the secret can impersonate any of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 

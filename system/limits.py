@@ -1,7 +1,5 @@
 """This process's resource usage and limits."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@ asyncio's default loop on Windows runs subprocesses and reacts to Ctrl-C, but it
 There, a thread waits for the sockets (`select_thread.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

@@ -1,7 +1,5 @@
 """Watches sockets in a thread, for an event loop that cannot do so itself (see `readers.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

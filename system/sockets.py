@@ -1,7 +1,5 @@
 """Socket options and calls that differ between systems or are missing on some."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The transport for each scheme, imported when first used."""
 
-from __future__ import annotations
-
 from errno import EPROTONOSUPPORT
 from functools import cache
 from importlib import import_module

@@ -7,8 +7,6 @@
 The protocol's own traffic, such as the handshake or a PONG, goes through `_write_control`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -5,8 +5,6 @@ Each name is imported on first use, because a node needs few of them at startup.
 
 # ruff: noqa: I001 - one import per module, not per name
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from covey.util.lazy_names import lazy_names

@@ -1,7 +1,5 @@
 """Beacons of protected meshes, which only members can read and create."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from covey.errors import OptionError, ProtocolError

@@ -5,8 +5,6 @@ Open:   `/covey/1/open/MESH/UUID`, value `{"uuid": "HEX", "endpoint": "tcp://10.
 Sealed: `/covey/1/sealed/TAG/RANDOM`, with a tag derived from secret and mesh; the value is one sealed record.
 """
 
-from __future__ import annotations
-
 import json
 from struct import Struct
 from struct import error as StructError

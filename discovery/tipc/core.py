@@ -10,8 +10,6 @@ when the last of its sockets is withdrawn; replayed introductions therefore cann
 TIPC node is unreachable, its covey nodes may still be alive and reachable by other backends.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter, deque
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Asks other members about those that a census or a server lists, but that have not answered this new node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice

@@ -5,8 +5,6 @@ can connect, a hub must relay (`docs/internals/wire/relay.md`). On a link that t
 (`discovery/link_local.py`), both ends of a dial-back are bound to their interfaces.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Iterator

@@ -8,8 +8,6 @@ peer, but its messages and new connections wait. Its old connections are reset, 
 backlog at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

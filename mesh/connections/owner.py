@@ -1,7 +1,5 @@
 """The interface through which `Connections` notifies and queries its node. `Runtime` implements it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 from uuid import UUID

@@ -6,8 +6,6 @@ of their own. A peer comes in by its events, which wait in a queue, and by conne
 handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The methods of `Members` that serve topics, and the listener that passes their datagrams to them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """The interfaces between a node, its `RosterKeeper`, and the keeper's parts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, Protocol

@@ -10,8 +10,6 @@
 While all lists agree and have no removal, this module only sets a header. The others are imported on first use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Coroutine, Mapping, Sequence

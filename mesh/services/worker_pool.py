@@ -1,7 +1,5 @@
 """Presents the jobs of `Node.map` to the scheduler, and warns if there is no worker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, ValuesView
 from math import inf
 from typing import TYPE_CHECKING

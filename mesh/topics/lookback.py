@@ -1,7 +1,5 @@
 """How far the subscription of a new node reaches back, so that programs that start together meet."""
 
-from __future__ import annotations
-
 import time
 from math import inf
 from typing import TYPE_CHECKING, Any

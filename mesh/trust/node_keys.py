@@ -1,7 +1,5 @@
 """The base class of the security modes with long-term keys: pinned keys and an authority."""
 
-from __future__ import annotations
-
 import os
 import time
 from abc import abstractmethod

@@ -4,8 +4,6 @@ The members that stay get the new secret one after another, and refuse each othe
 of the removal yet cannot tell that from an attack, so in a mesh with a list of members, each report waits for a while.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -1,7 +1,5 @@
 """Applies and distributes renewed certificates while a node is running."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ An unauthenticated connection gets a deadline, a header size limit, and one requ
 allows further requests with `HttpConnection.admit`; the header size limit applies to every request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence

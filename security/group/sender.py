@@ -7,8 +7,6 @@
     record or time limit       new epoch, likewise
 """
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections import deque

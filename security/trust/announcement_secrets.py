@@ -20,8 +20,6 @@ Each box is a NaCl box with the secret, from a key pair made for this key block 
 because no two boxes have the same pair of keys.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterable

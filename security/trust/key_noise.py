@@ -4,8 +4,6 @@ Only members have the pre-shared key, so an outsider who connects does not even 
 confer membership, which requires an accepted key, and a certificate if there is an authority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, TypeAlias
 

@@ -7,8 +7,6 @@ Both publish a new object each time, as a camera would. covey copies a large obj
 repeating the same one would spare it a copy that zenoh has to make.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """The inboxes of an agent: `[receive]` in its file."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`covey call`: call a service."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress

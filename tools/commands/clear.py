@@ -1,7 +1,5 @@
 """`covey clear`: delete the current value of a topic."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

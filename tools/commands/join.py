@@ -1,7 +1,5 @@
 """`covey join`: make this account or machine a member of a mesh."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """`covey play`: replay a recording."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`covey record`: write published messages to a file."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

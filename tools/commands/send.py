@@ -1,7 +1,5 @@
 """`covey send`: put a file or a folder on every machine that receives."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """`covey simulate`: simulate discovery with many nodes, without a network."""
 
-from __future__ import annotations
-
 from math import isfinite
 from typing import TYPE_CHECKING, Any
 

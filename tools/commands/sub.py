@@ -1,7 +1,5 @@
 """`covey sub`: print published messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Shows the progress of a demo, as lines or as a live table, and its result."""
 
-from __future__ import annotations
-
 import statistics
 import sys
 import time

@@ -1,7 +1,5 @@
 """Finds out who is in the list of members, and where their programs run."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

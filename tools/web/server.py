@@ -1,7 +1,5 @@
 """Serves the status of a node and its mesh over HTTP: the page `/`, `/status.json`, and data for Prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import sys

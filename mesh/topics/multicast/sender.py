@@ -8,8 +8,6 @@ Frames are sealed only when they are sent. So a receiver that was dismissed cann
 that was admitted cannot read what was queued before.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from itertools import chain, islice

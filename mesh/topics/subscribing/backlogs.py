@@ -3,8 +3,6 @@
 Only the subscriber knows its backlogs. It adds them to its node's counters, which costs nothing while nobody watches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from heapq import nlargest, nsmallest

@@ -4,8 +4,6 @@ A writer releases a `Node.retain` value once a keeper has stored it, so a subscr
 can get the value only from a keeper. Keepers therefore send copies unless a subscription declines them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from uuid import UUID

@@ -4,8 +4,6 @@ In libzmq, such a message is at its receiver when `send` returns, so programs ta
 thread's messages. Here it may still be in a batch, or wait for room in the kernel's buffer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

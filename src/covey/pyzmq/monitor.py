@@ -1,7 +1,5 @@
 """Reports the events of a socket's connections as messages on a PAIR socket."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from struct import Struct
