@@ -1,19 +1,16 @@
 """Makes and checks the calls of a transfer, and names the machines at their ends."""
 
 import re
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import ServiceError, TransferError
 from covey.mesh.internal import all_properties_of
+from covey.mesh.node import Node
+from covey.mesh.peer import Peer
+from covey.mesh.services.server import Call
+from covey.mesh.services.stream_reader import AnswerStream
 
 from . import wire
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
-    from covey.mesh.services.server import Call
-    from covey.mesh.services.stream_reader import AnswerStream
 
 
 def open_stream(

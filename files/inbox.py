@@ -1,16 +1,16 @@
 """`receive_files`: an inbox, which stores what members send."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, suppress
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 from uuid import UUID
 
 from covey.errors import ResourceError, ServiceError, TransferError
+from covey.mesh.node import Node
+from covey.mesh.services.server import Call
 from covey.system.interface_lookup import interface_addresses, is_wireless
 from covey.system.threads import in_thread
 from covey.util.cycles import cancel_and_release
@@ -27,10 +27,6 @@ from .state import open_inbox
 from .store import tidy
 from .wire import DEFAULT_INBOX, Fetch, Hello, Offer, Outcome, Verdict
 from .worker import Stopped, Worker
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.services.server import Call
 
 _MAX_TRANSFERS: Final = 64
 _MAX_FETCHES: Final = 256

@@ -1,19 +1,18 @@
 """`send_files`: checks its arguments, and runs one transfer, or further ones for the machines that appear later."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 from uuid import uuid4
 
 from msgspec.structs import replace
 
 from covey.errors import OptionError, ResourceError, TransferError
 from covey.mesh.internal import check_may_call
+from covey.mesh.node import Node
 from covey.mesh.peer import Liveness
 from covey.mesh.services.tags import checked_tags
 from covey.system.threads import in_thread
@@ -32,9 +31,6 @@ from .manifest import check_name
 from .source import Source
 from .transfer import Progress, Transfer
 from .wire import DEFAULT_INBOX, DEFAULT_WAIT, Channels, Offer, Verdict
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
 
 _log = get_logger(__name__)
 _KEEP_INTERVAL: Final = 0.5

@@ -5,13 +5,16 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from covey.errors import CallFailed, InvalidValue, NoRoute, ProviderGone, ServiceError, TransferError
 from covey.mesh.internal import watch_delivery
+from covey.mesh.node import Node
+from covey.mesh.peer import Peer
+from covey.mesh.services.server import Call
 from covey.util.cycles import cancel_and_release
 from covey.util.marks import built_in
 from covey.util.timers import wait_event
@@ -30,11 +33,6 @@ from .trees import describe
 from .wave import Wave
 from .wire import Channels, Fetch, Offer, Order, Phase, Report, Verdict
 from .worker import Worker
-
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
-    from covey.mesh.services.server import Call
 
 _TICK: Final = 0.05
 _MAX_TICK: Final = 0.5

@@ -1,10 +1,8 @@
 """DGRAM: plain UDP datagrams, to and from any address."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from covey.errors import (
     EndpointError,
@@ -16,14 +14,10 @@ from covey.errors import (
 from covey.security.mechanism import Security
 from covey.util.marks import fast_path, role
 
+from .option_types import Arguments
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import AddressedSender, Payload, as_payload
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Arguments
 
 
 class Dgram(AddressedSender, Receiver[list[bytes]]):

@@ -1,4 +1,4 @@
-"""Socket options as a `TypedDict`, for editors and type checkers. Not used at run time."""
+"""Socket options as a `TypedDict`, for editors and type checkers. Only annotations use it."""
 
 from collections.abc import Mapping
 from typing import TypedDict

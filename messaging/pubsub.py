@@ -1,12 +1,10 @@
 """PUB and XPUB: each message goes to every subscriber to its topic (RFC 29)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from time import perf_counter
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from covey.errors import SocketClosed, StateError, WouldBlock
 from covey.options import Option
@@ -17,17 +15,13 @@ from covey.util.marks import fast_path, role
 from .addressing import Broadcaster
 from .batching import PAUSE
 from .fan_out import FanOut
+from .option_types import Arguments
 from .pipe import LARGE, Pipe, any_large
 from .receiving import Receiver
 from .sending import NO_ROOM, Payload, Room, any_message, as_message, as_messages, as_payload
 from .shared_options import Conflating
 from .subscriptions import SubscriptionTable, Topic, as_topic
 from .waiting import WaitQueue
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Arguments
 
 _CHUNK = 1024  # messages that a batch call sends before yielding to other tasks
 

@@ -4,11 +4,9 @@ On a connection, a message is two frames, group and body, and a DISH sends JOIN 
 message is one datagram, or two frames in a PGM stream, and every DISH does its own filtering.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from covey.errors import MessageTooLarge, OptionError, ProtocolError, SocketClosed, StateError, WouldBlock
 from covey.options import Option
@@ -16,15 +14,11 @@ from covey.transports.link import Message
 from covey.util.marks import fast_path, role
 
 from .addressing import Broadcaster
+from .option_types import Arguments
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import EAGER_COLLECTIONS, Payload, as_payload
 from .waiting import WaitQueue
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Arguments
 
 MAX_GROUP = 255
 

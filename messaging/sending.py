@@ -1,27 +1,21 @@
 """Round-robin sending: peers with a full queue are skipped, and sending waits if all queues are full."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
+from typing import Any, Final, NamedTuple, Protocol, Unpack, cast
 
 from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
 from covey.transports.link import Message
 from covey.util.marks import fast_path, role
 
+from .option_types import Arguments
 from .pipe import LARGE, Pipe, any_large
 from .socket import Socket
 from .waiting import WaitQueue, yield_points
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Arguments
 
 _CHUNK = 1000
 """Messages of a collection that `send_many` queues at a time. Other tasks may run between two chunks."""

@@ -1,11 +1,9 @@
 """The single-frame socket types: SCATTER, GATHER, CHANNEL, CLIENT, SERVER and PEER (RFCs 41, 49, 51, 52)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from covey.errors import NoRoute, NotSupportedByType, SocketClosed, StateError, WouldBlock
 from covey.options import Option
@@ -14,17 +12,13 @@ from covey.transports.link import Message
 from covey.util.marks import fast_path, role
 
 from .addressing import RoutedSender
+from .option_types import Arguments
 from .pair import Pair
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import BalancedSender, Payload, any_message, as_message, as_payload
 from .shared_options import Hiccup, SendsHello
 from .socket import Socket
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Arguments
 
 
 def single_frame_only(socket: Socket, pipe: Pipe, messages: list[Message]) -> list[Any]:

@@ -26,13 +26,11 @@ Messages bypass `Endpoints` and `Connections`, because a pipe calls its socket d
     receive      link → Pipe.link_messages → the type's pipe_received → the pipe's inbox → recv
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket as system
 from collections.abc import Callable, Collection
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self, Unpack
 
 from covey.errors import MessageTooLarge, SocketClosed, StateError
 from covey.security.mechanism import Security
@@ -48,14 +46,10 @@ from . import events as socket_events
 from .connections import Connections
 from .endpoints import Endpoints, checked_security
 from .events import EventStream, SocketEvent, SocketStatistics
+from .option_types import Options
 from .pipe import Pipe
 from .socket_type import SocketType
 from .waiting import WaitQueue
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Options
 
 _log = get_logger(__name__)
 _PUBLIC_NAMES = frozenset(

@@ -1,10 +1,8 @@
 """Socket options, with ZeroMQ's names and units."""
 
-from __future__ import annotations
-
 import sys
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from covey.errors import EndpointError, OptionError
 from covey.options import Option, OptionHolder
@@ -13,12 +11,8 @@ from covey.transports.registry import stream_transport
 from covey.transports.transport import StreamOptions
 from covey.util.redaction import without_password
 
+from .option_types import Options
 from .pipe import Limits
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Options
 
 UNSUPPORTED_OPTIONS = {
     "hwm": "use `sndhwm` and `rcvhwm`",

@@ -1,11 +1,9 @@
 """STREAM: raw TCP connections through one socket, addressed by routing ids."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from covey.errors import NoRoute, UsageError, WouldBlock
 from covey.options import Option
@@ -13,14 +11,10 @@ from covey.transports.link import Message
 from covey.util.marks import fast_path
 
 from .addressing import RoutedSender
+from .option_types import Arguments
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import Payload, as_message
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Arguments
 
 
 class Stream(RoutedSender, Receiver[list[bytes]]):

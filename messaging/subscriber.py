@@ -1,24 +1,18 @@
 """SUB and XSUB: receiving messages on subscribed topics (RFC 29)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from covey.options import Option
 from covey.transports.link import Message
 from covey.util.marks import fast_path
 
+from .option_types import Arguments
 from .pipe import Pipe
 from .receiving import Receiver
 from .sending import Payload, as_message, as_payload
 from .shared_options import Conflating
 from .subscriptions import PrefixSet, Topic, as_topic
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from .option_types import Arguments
 
 
 class _Subscriber(Receiver[Any]):

@@ -3,10 +3,11 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import Any, NoReturn, cast
 
 from covey.errors import InvalidValue, MessageTooLarge
-from covey.mesh.topics.message import visible_attributes
+from covey.mesh.node import Node
+from covey.mesh.topics.message import TopicMessage, visible_attributes
 from covey.mesh.topics.properties import DELETED
 from covey.mesh.values.codec import Encoding, EncodingName
 from covey.system.threads import to_thread
@@ -14,11 +15,7 @@ from covey.util import timers
 from covey.util.escaping import printable
 from covey.util.logs import get_logger
 
-if TYPE_CHECKING:
-    from covey.mesh.node import Node
-    from covey.mesh.topics.message import TopicMessage
-
-    from .recording import Recorded, Recording
+from .recording import Recorded, Recording
 
 _log = get_logger(__name__)
 _ENCODING_NAMES = {int(encoding): cast("EncodingName", encoding.name.lower()) for encoding in Encoding}

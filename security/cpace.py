@@ -14,6 +14,14 @@ but its conversion to Curve25519 does not. So only the share is converted, which
 from functools import cache
 from hashlib import sha512
 
+from nacl.bindings import (
+    crypto_core_ed25519_from_uniform,
+    crypto_core_ed25519_scalar_invert,
+    crypto_core_ed25519_scalar_mul,
+    crypto_scalarmult_ed25519_noclamp,
+    crypto_sign_ed25519_pk_to_curve25519,
+)
+
 from .sodium import shared_secret
 
 SHARE_SIZE = 32
@@ -64,8 +72,6 @@ class CodeExchange:
 
 def _generator_times_eight(code: bytes, channel: bytes, session: bytes) -> bytes:
     """Map a code to a point of edwards25519."""
-    from nacl.bindings import crypto_core_ed25519_from_uniform
-
     padding = bytes(max(0, _HASH_BLOCK - 1 - len(_length_prefixed(_DOMAIN, code))))
     hashed = sha512(_length_prefixed(_DOMAIN, code, padding, channel, session)).digest()
     return crypto_core_ed25519_from_uniform(hashed[:32])
@@ -73,12 +79,6 @@ def _generator_times_eight(code: bytes, channel: bytes, session: bytes) -> bytes
 
 def _share(secret: bytes, generator_times_eight: bytes) -> bytes:
     """Return the result of X25519 for a secret scalar and the generator."""
-    from nacl.bindings import (
-        crypto_core_ed25519_scalar_mul,
-        crypto_scalarmult_ed25519_noclamp,
-        crypto_sign_ed25519_pk_to_curve25519,
-    )
-
     clamped = bytearray(secret)  # RFC 7748, section 5
     clamped[0] &= 0xF8
     clamped[31] = clamped[31] & 0x7F | 0x40
@@ -91,8 +91,6 @@ def _share(secret: bytes, generator_times_eight: bytes) -> bytes:
 @cache
 def _inverse_of_eight() -> bytes:
     """Return the inverse of 8, modulo the order of the group."""
-    from nacl.bindings import crypto_core_ed25519_scalar_invert
-
     return crypto_core_ed25519_scalar_invert((8).to_bytes(32, "little"))
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from covey.discovery.interfaces import check_pins
 from covey.discovery.listening import LOOPBACK, AddressFollower, Stop, node_addresses
+from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
 from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
@@ -71,7 +72,6 @@ class Ports:
     def endpoint(self) -> str:
         """The endpoint of the mailbox, with the preferred address."""
         from covey.discovery.reach import own_address
-        from covey.endpoint import TcpAddress
 
         host = self.addresses[0] if self.addresses else own_address()
         return f"tcp://{TcpAddress(host, self.port)}"
@@ -134,8 +134,6 @@ class Ports:
             if _is_closed(sock):
                 sock.close()
             else:
-                from covey.endpoint import TcpAddress
-
                 host, port = where[:2]
                 adopt(sock, is_for_topics, str(TcpAddress(host, port)))
 

@@ -2,20 +2,17 @@
 
 from collections.abc import Callable, ValuesView
 from math import inf
-from typing import TYPE_CHECKING
 
 from covey.util.logs import get_logger
 
 from ..peer import Peer
 from ..trust_mode import Trust
+from .dispatcher import ServiceDispatcher
 from .job_queue import JobQueue
 from .job_state import Job, Worker
 from .scheduler import Scheduler
 from .tags import Tags
 from .targets import name_of
-
-if TYPE_CHECKING:
-    from .dispatcher import ServiceDispatcher
 
 _log = get_logger(__name__)
 _WARN_AFTER = 5.0

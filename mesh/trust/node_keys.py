@@ -217,8 +217,6 @@ class KeyTrust(Trust):
         return SignedBeacons(self._sealer, time.time_ns() // 1000)
 
     def announcements(self) -> MemberAnnouncements:
-        from covey.security.trust.signed_seal import MemberAnnouncements
-
         return MemberAnnouncements(self.keys, self.sealing_keys, self._sealer, self)
 
     def requests(self) -> RequestSeal:

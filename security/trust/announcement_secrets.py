@@ -26,6 +26,9 @@ from collections.abc import Callable, Iterable
 from copy import copy
 from typing import TYPE_CHECKING, ClassVar, NoReturn
 
+from nacl.bindings import crypto_box, crypto_box_open
+from nacl.exceptions import CryptoError
+
 from covey.errors import OptionError
 from covey.util.bounded import BoundedTable
 from covey.util.values import Value
@@ -193,8 +196,6 @@ _NONCE = bytes(24)
 
 def make_key_block(secret: bytes, members: Iterable[bytes]) -> bytes:
     """Return a key block with a secret for these public keys. Raises OptionError if there are too many."""
-    from nacl.bindings import crypto_box
-
     public, own = new_key_pair()
     key_block = public + b"".join(short_id(key) + crypto_box(secret, _NONCE, key, own) for key in members)
     if len(key_block) > MAX_KEY_BLOCK:
@@ -204,9 +205,6 @@ def make_key_block(secret: bytes, members: Iterable[bytes]) -> bytes:
 
 def secret_in(revocations: RevocationList, keys: CurveKeys) -> EpochSecret | None:
     """Return the secret in a list's key block, or None if there is none for us."""
-    from nacl.bindings import crypto_box_open
-    from nacl.exceptions import CryptoError
-
     key_block = revocations.key_block
     wanted = short_id(keys.public_bytes)
     for at in range(_KEY_SIZE, len(key_block), _ENTRY_SIZE):

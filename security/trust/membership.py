@@ -16,6 +16,9 @@ certificate.
 
 from typing import ClassVar, Self
 
+from nacl.bindings import crypto_box_seal, crypto_box_seal_open
+from nacl.exceptions import CryptoError
+
 from covey.errors import OptionError, ProtocolError
 from covey.system.shell import shell_command
 from covey.util.values import Value
@@ -55,9 +58,6 @@ class Membership(Value):
 
     def announcement_secret(self, keys: CurveKeys) -> EpochSecret:
         """Return the secret for the mesh's announcements. Raises OptionError if it is for other keys."""
-        from nacl.bindings import crypto_box_seal_open
-        from nacl.exceptions import CryptoError
-
         try:
             secret = crypto_box_seal_open(self.sealed_secret, keys.public_bytes, keys.secret_bytes)
         except CryptoError:
@@ -69,8 +69,6 @@ class Membership(Value):
         cls, authority: Signer, certificate: Certificate, revocations: RevocationList, secret: bytes
     ) -> bytes:
         """Return an encoded membership for the owner of the certificate's key; `secret` belongs to the list."""
-        from nacl.bindings import crypto_box_seal
-
         proof = certificate.encode()
         revoked = revocations.encode()
         body = _MAGIC + authority.public_bytes + crypto_box_seal(secret, certificate.curve_key)

@@ -4,7 +4,16 @@ import asyncio
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
-from covey.discovery.etcd.gateway import EtcdStore
+from covey.discovery.etcd.gateway import EtcdStore, Gateway, NotPermitted, StoreFull
+from covey.discovery.etcd.wire import (
+    PREFIX,
+    RANGE,
+    TXN,
+    decode_page,
+    dry_run_request,
+    end_of_prefix,
+    range_request,
+)
 from covey.discovery.gossip.hubs import ECHO, MAX_ECHO, PROCESS
 from covey.discovery.gossip.wire import ControlMessage, encode
 from covey.discovery.seeds import seed_endpoint
@@ -123,17 +132,6 @@ async def check_etcd(store: EtcdStore) -> list[Finding]:
 
 
 async def _check_etcd(store: EtcdStore, url: str) -> Finding:
-    from covey.discovery.etcd.gateway import Gateway, NotPermitted, StoreFull
-    from covey.discovery.etcd.wire import (
-        PREFIX,
-        RANGE,
-        TXN,
-        decode_page,
-        dry_run_request,
-        end_of_prefix,
-        range_request,
-    )
-
     prefix = PREFIX.encode()
     try:
         async with Gateway(store, url) as gateway:

@@ -3,19 +3,17 @@
 import asyncio
 from contextlib import suppress
 from struct import Struct
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 from weakref import WeakKeyDictionary
 
 from zmq.constants import Event, SocketType
 
 from covey.errors import AuthenticationFailed, CoveyError, PeerRefused
 from covey.messaging import events
+from covey.messaging.pair import Pair
 from covey.transports import socket_pairs
 
-if TYPE_CHECKING:
-    from covey.messaging.pair import Pair
-
-    from .core import Core
+from .core import Core
 
 _EVENT_HEADER = Struct("=HI")
 _MAX_EVENTS = 1000

@@ -11,7 +11,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
 from covey.security.null import Null
 from covey.security.sodium import public_key_of
-from covey.security.z85 import decode_z85
+from covey.security.z85 import decode_z85, encode_z85
 from covey.transports.authentication import HandlerPolicy, with_authenticator
 from covey.transports.zap import ZAP_ENDPOINT, read_reply, request_frames
 
@@ -115,8 +115,6 @@ class Credentials:
 
 def _key_text(key: bytes) -> bytes:
     """Return a key in Z85; it may be given in Z85 or as 32 bytes."""
-    from covey.security.z85 import encode_z85
-
     if len(key) == _KEY_SIZE:
         return encode_z85(key).encode()
     text = key.rstrip(b"\0")

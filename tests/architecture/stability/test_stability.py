@@ -1,5 +1,6 @@
 """What the manual has promised still exists, and files of the first version still open."""
 
+import inspect
 import json
 import shutil
 from pathlib import Path
@@ -46,6 +47,21 @@ def test_programs_find_every_name_with_its_arguments_and_defaults() -> None:
         else:
             broken += [f"{name}: {why}" for why in listing.differences(promised, now)]
     assert broken == []
+
+
+@imports_every_name
+def test_the_annotations_of_every_promised_function_and_method_can_be_evaluated() -> None:
+    """`inspect.signature` and `mock.create_autospec` fail on a name that only type checkers import."""
+    broken = set()
+    for value in map(listing.find, PROMISED["names"]):
+        owners = value.__mro__ if inspect.isclass(value) else ()
+        members = [member for owner in owners for member in vars(owner).values()]
+        for function in filter(inspect.isfunction, [value, *members]):
+            try:
+                inspect.signature(function)
+            except NameError:
+                broken.add(function.__module__)
+    assert sorted(broken) == [], "add `from __future__ import annotations`"
 
 
 def test_classes_stay_in_the_modules_that_an_earlier_manual_shows() -> None:

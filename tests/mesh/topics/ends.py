@@ -1,6 +1,7 @@
 """The two ends of topics without a node around them."""
 
 import inspect
+from annotationlib import Format, get_annotations
 from uuid import uuid4
 
 from covey.mesh.members.interface import Members
@@ -26,7 +27,7 @@ class NoMembers:
 
     def __getattr__(self, name):
         method = getattr(Members, name)
-        kind = method.__annotations__["return"].partition("[")[0]
+        kind = get_annotations(method, format=Format.STRING)["return"].partition("[")[0]
         result = None if kind.endswith("None") else _EMPTY[kind]
 
         async def wait(*_, **__):
