@@ -1,5 +1,7 @@
 """The interface of discovery backends, which announce a node and report others."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Protocol, Self

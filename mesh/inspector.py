@@ -1,5 +1,7 @@
 """`Inspector`, through which commands use what a node's public API does not offer. Not for applications."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import suppress

@@ -1,5 +1,7 @@
 """The interface between a node and its discovery backends ("media" in the API)."""
 
+from __future__ import annotations
+
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, TypeAlias

@@ -10,6 +10,8 @@ A node that has ever stated an interest is in one of these states until it says 
 | discarded, after an exit or a closed connection | only the version | a request for its patterns, while it is a peer |
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING

@@ -1,5 +1,7 @@
 """The states of a subscription at one publisher, and the answers that a read has collected."""
 
+from __future__ import annotations
+
 import enum
 from typing import TYPE_CHECKING, NamedTuple
 

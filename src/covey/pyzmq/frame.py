@@ -1,14 +1,18 @@
 """Frames: parts of messages with their properties, and trackers for sending."""
 
+from __future__ import annotations
+
 import errno
-from collections.abc import Mapping
 from threading import Event
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 from weakref import ref
 
 import zmq
 from zmq.constants import MessageOption
 from zmq.error import ZMQError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 
 def memory_of(data: Any) -> memoryview:
