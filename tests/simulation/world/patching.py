@@ -35,7 +35,9 @@ def covey_modules():
 @lru_cache(maxsize=1)
 def _covey_names(names):
     """Each world asks several times, and pytest has imported thousands of modules."""
-    return [name for name in names if name.partition(".")[0] == "covey"]
+    own = [name for name in names if name.partition(".")[0] == "covey"]
+    # The blocking API's helper thread outlives the test that has started it, and needs its real clock and hashes.
+    return [name for name in own if not name.startswith("covey.blocking")]
 
 
 @cache
