@@ -74,3 +74,18 @@ def test_a_device_without_ipv6_is_named_and_causes_ever_fewer_multicasts() -> No
         air.pass_time(1)
     assert desktop.announcer.in_other_subnets(heard_before=air.now - 3) == [device.place]
     assert 0 < air.detours <= 6
+
+
+def test_a_former_peer_that_still_pings_from_an_automatic_address_is_named() -> None:
+    air, desktop, device, _ = link()
+    air.has_ipv6 = False
+    air.misaddressed = device
+    automatic = Place("169.254.7.7", device.place.port, "eth0", 2)
+    desktop.announcer.detour = lambda place: ALL_NODES if place is automatic else None
+    desktop.announcer.forget(device.uuid, air.now)
+    for _ in range(5):
+        device.announcer.ping(desktop.uuid, air.now)
+        ((_, ping),) = device.announcer.datagrams_to_send()
+        desktop.hear(ping, automatic)
+        air.pass_time(1)
+    assert desktop.announcer.in_other_subnets(heard_before=air.now - 3) == [automatic]
