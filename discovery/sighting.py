@@ -6,7 +6,7 @@ from uuid import UUID
 from msgspec import field
 
 from covey.errors import EndpointError
-from covey.system.interface_lookup import zone_of
+from covey.system.interface_lookup import zone_number, zone_of
 from covey.util.values import Value
 
 UUID_VERSION = 8
@@ -83,18 +83,21 @@ class Sighting(Value):
         return self.endpoint is None
 
 
-def udp_place(endpoint: str | None) -> Place | None:
-    """Return the UDP address for a mailbox endpoint; None unless the endpoint has a numeric address."""
+def udp_place(endpoint: str | None, *, link_local: bool = False) -> Place | None:
+    """Return the UDP address of a mailbox endpoint; None for a name, and for a zone unless `link_local` is set."""
     from covey.endpoint import parse_tcp  # A node that finds its peers on the link never needs it.
 
     if endpoint is None or not endpoint.startswith("tcp://"):
         return None
     try:
         address = parse_tcp(endpoint, for_bind=False)
-    except EndpointError:
+        host, _, zone = address.host.partition("%")
+        if zone and link_local:
+            return Place(host, address.port, "", zone_number(zone))
+    except EndpointError, OSError:
         return None
-    is_routable = address.is_numeric and "%" not in address.host
-    return Place(address.host, address.port, "", 0) if is_routable else None
+    is_routable = address.is_numeric and not zone
+    return Place(host, address.port, "", 0) if is_routable else None
 
 
 def new_uuid(random: Callable[[int], bytes]) -> UUID:
