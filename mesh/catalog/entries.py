@@ -163,6 +163,8 @@ class NodeEntries:
                 listed_at[key] = addresses[0]
             if state == "hidden":
                 addresses = choice.link_local
+            elif state == "down":
+                addresses += choice.link_local  # The lost address stays first, because monitoring uses it.
 
             own_tags = list(filter(permissions.may_shout_to, offered.tags))
             all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else shared_tags

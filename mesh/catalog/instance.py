@@ -36,7 +36,8 @@ class Instance(Value):
     """The offering node."""
     addresses: tuple[str, ...] = ()
     """All addresses of the instance that this machine can use, IPv4 and IPv6, beginning with `address`. A hidden
-    instance has none, or the link-local IPv6 address at which its port answers, such as `fe80::1%eth0`."""
+    instance has none, or the link-local IPv6 address at which its port answers, such as `fe80::1%eth0`. If an instance
+    is down because it has lost `address`, the link-local one follows."""
     reason: str = ""
     """Why the instance is in maintenance, down, hidden or lost."""
     machine_id: str = ""

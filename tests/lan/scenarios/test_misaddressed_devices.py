@@ -8,6 +8,7 @@ import pytest
 import covey
 from covey.mesh.connections.diagnosis import IN_OTHER_SUBNET
 from covey.tools.catalog.formats import prometheus_targets
+from tests.lan.scenarios.test_pairing import FIREWALL
 from tests.waiting import until
 
 pytestmark = pytest.mark.lan
@@ -45,6 +46,21 @@ async def start_device(host, secret, folder):
     await device.read_until("ready")
 
 
+async def serial_at(address, port):
+    reader, writer = await asyncio.open_connection(address, port)
+    serial = await reader.read()
+    writer.close()
+    await writer.wait_closed()
+    return serial.decode()
+
+
+async def with_link_local_address(node):
+    async for found in node.follow("instrument", unhealthy=True):
+        if found and any(address.startswith("fe80:") for address in found[0].addresses):
+            break
+    return found[0]
+
+
 async def test_devices_are_reached_by_ipv6_and_stay_hidden(lan, tmp_path):
     network = lan(["desktop", "normal", *ADDRESSES])
     misaddress(network, ADDRESSES)
@@ -59,16 +75,47 @@ async def test_devices_are_reached_by_ipv6_and_stay_hidden(lan, tmp_path):
             states = {one.properties["serial"]: one.state for one in found}
             assert states == {"normal": "up"} | dict.fromkeys(ADDRESSES, "hidden")
             for one in found:
-                reader, writer = await asyncio.open_connection(one.address, one.port)
-                assert (await reader.read()).decode() == one.properties["serial"]
-                writer.close()
-                await writer.wait_closed()
+                assert await serial_at(one.address, one.port) == one.properties["serial"]
 
             normal = network["normal"].address
             assert [one.addresses for one in await node.find("instrument")] == [(normal,)]
             assert [row["targets"] for row in prometheus_targets(found)] == [[f"{normal}:8080"]]
             legacy = await node.find("legacy", unhealthy=True)
             assert [one.addresses for one in legacy if one.addresses] == [(normal,)]
+
+
+async def test_behind_a_firewall_a_member_with_an_automatic_address_is_reached(lan, tmp_path):
+    addresses = {"foreign": ADDRESSES["automatic"].replace(".7/", ".66/"), "member": ADDRESSES["automatic"]}
+    network = lan(["desktop", *addresses])
+    misaddress(network, addresses)
+    network["desktop"].shell(FIREWALL)
+    secret = covey.Secret.generate()
+    for name in addresses:
+        await start_device(network[name], secret if name == "member" else covey.Secret.generate(), tmp_path)
+    with network["desktop"].inside():
+        async with covey.Node(secret=secret) as node:
+            device = await with_link_local_address(node)
+            assert device.state == "hidden"
+            assert await serial_at(device.address, device.port) == "member"
+            assert [peer.name for peer in node.peers()] == ["member"]
+            assert not await node.find("instrument")
+
+
+async def test_a_device_that_loses_its_address_is_down_and_gains_its_link_local_one(lan, tmp_path):
+    network = lan(["desktop", "device"])
+    former = network["device"].address
+    secret = covey.Secret.generate()
+    await start_device(network["device"], secret, tmp_path)
+    with network["desktop"].inside():
+        # The long timeout keeps the device a peer while it moves to IPv6.
+        async with covey.Node(secret=secret, expired=60) as node:
+            await node.find("instrument", count=1)
+            misaddress(network, {"device": ADDRESSES["none"]})
+            device = await with_link_local_address(node)
+            assert (device.state, device.address) == ("down", former)
+            assert await serial_at(device.addresses[-1], device.port) == "device"
+            assert [row["targets"] for row in prometheus_targets([device])] == [[f"{former}:8080"]]
+            assert not await node.find("instrument")
 
 
 @pytest.mark.parametrize(("member", "address"), [("factory", "10.0.0.50"), ("automatic", "169.254.7.7")])
