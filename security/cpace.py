@@ -14,13 +14,7 @@ but its conversion to Curve25519 does not. So only the share is converted, which
 from functools import cache
 from hashlib import sha512
 
-from nacl.bindings import (
-    crypto_core_ed25519_from_uniform,
-    crypto_core_ed25519_scalar_invert,
-    crypto_core_ed25519_scalar_mul,
-    crypto_scalarmult_ed25519_noclamp,
-    crypto_sign_ed25519_pk_to_curve25519,
-)
+from nacl import bindings
 
 from .sodium import shared_secret
 
@@ -74,7 +68,7 @@ def _generator_times_eight(code: bytes, channel: bytes, session: bytes) -> bytes
     """Map a code to a point of edwards25519."""
     padding = bytes(max(0, _HASH_BLOCK - 1 - len(_length_prefixed(_DOMAIN, code))))
     hashed = sha512(_length_prefixed(_DOMAIN, code, padding, channel, session)).digest()
-    return crypto_core_ed25519_from_uniform(hashed[:32])
+    return bindings.crypto_core_ed25519_from_uniform(hashed[:32])
 
 
 def _share(secret: bytes, generator_times_eight: bytes) -> bytes:
@@ -82,16 +76,16 @@ def _share(secret: bytes, generator_times_eight: bytes) -> bytes:
     clamped = bytearray(secret)  # RFC 7748, section 5
     clamped[0] &= 0xF8
     clamped[31] = clamped[31] & 0x7F | 0x40
-    eighth = crypto_core_ed25519_scalar_mul(bytes(clamped), _inverse_of_eight())
-    point = bytearray(crypto_scalarmult_ed25519_noclamp(eighth, generator_times_eight))
+    eighth = bindings.crypto_core_ed25519_scalar_mul(bytes(clamped), _inverse_of_eight())
+    point = bytearray(bindings.crypto_scalarmult_ed25519_noclamp(eighth, generator_times_eight))
     point[31] &= 0x7F  # The sign is no part of the share, so it is not public.
-    return crypto_sign_ed25519_pk_to_curve25519(bytes(point))
+    return bindings.crypto_sign_ed25519_pk_to_curve25519(bytes(point))
 
 
 @cache
 def _inverse_of_eight() -> bytes:
     """Return the inverse of 8, modulo the order of the group."""
-    return crypto_core_ed25519_scalar_invert((8).to_bytes(32, "little"))
+    return bindings.crypto_core_ed25519_scalar_invert((8).to_bytes(32, "little"))
 
 
 def _length_prefixed(*parts: bytes) -> bytes:
