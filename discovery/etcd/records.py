@@ -8,13 +8,13 @@ Sealed: `/covey/1/sealed/TAG/RANDOM`, with a tag derived from secret and mesh; t
 import json
 from struct import Struct
 from struct import error as StructError
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
+from covey.security.mesh_seals import RecordSealer
 from covey.security.trust.node_ids import belongs_to
 from covey.security.trust.signed_seal import SignedSealer
 from covey.security.z85 import is_canonical_key
@@ -23,9 +23,6 @@ from ..medium import Announcement
 from ..reach import is_reachable
 from ..record import Discard, Record
 from .wire import MAX_VALUE_SIZE, PREFIX
-
-if TYPE_CHECKING:
-    from covey.security.mesh_seals import RecordSealer
 
 _CONTENT = Struct("!16s32sQHB")
 _SEALED_SIZE = 192

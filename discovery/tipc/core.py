@@ -14,12 +14,13 @@ import hashlib
 from collections import Counter, deque
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Self
+from typing import Self
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from covey.errors import EndpointError
+from covey.security.secret import Secret
 from covey.transports.tipc.address import ServiceAddress, ServiceRange, SocketAddress, format_node, parse
 from covey.util.bounded import BoundedTable
 from covey.util.values import Value
@@ -27,9 +28,6 @@ from covey.util.values import Value
 from ..beacon.codec import Beacon, BeaconCodec
 from ..medium import Announcement
 from ..sighting import Sighting
-
-if TYPE_CHECKING:
-    from covey.security.secret import Secret
 
 _PURPOSE = b"covey tipc"
 _TYPE_BASE = 0x40000000

@@ -10,20 +10,16 @@ backlog at once.
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.endpoint import without_port
+from covey.security.mechanism import Security
 from covey.system.interface_lookup import is_local_address
 
 from ..events import AnyEvent, Entered, Evasive, Exited, Recovered, Shout, Whisper
+from ..peers.record import PeerRecord
+from .manager import Connections
 from .quarantine import Quarantine, delay_verdicts
-
-if TYPE_CHECKING:
-    from covey.security.mechanism import Security
-
-    from ..peers.record import PeerRecord
-    from .manager import Connections
 
 _MIN_OUTAGE = 5.0
 """Seconds of silence that count as an outage. A revocation may take that long to reach a connected member, too."""

@@ -9,13 +9,12 @@ handshake.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 from uuid import UUID
 
-from ..events import AnyEvent, Shout, Whisper
+from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
 
-if TYPE_CHECKING:
-    from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
+from ..events import AnyEvent, Shout, Whisper
 
 _MAX_BYTES = 256 << 20
 """Maximum bytes of quarantined whispers and shouts. A reader of events has the same limit."""

@@ -7,7 +7,7 @@ allows further requests with `HttpConnection.admit`; the header size limit appli
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
@@ -17,10 +17,8 @@ from covey.messaging.admission import HalfOpen
 from covey.system.servers import Server, start_server
 from covey.util.logs import get_logger
 
+from ..sessions.admission import ClientAdmission
 from ..tls_layer import HANDSHAKE_RECORD, TlsLayer
-
-if TYPE_CHECKING:
-    from ..sessions.admission import ClientAdmission
 
 HEADER_TIMEOUT = 10.0
 """Seconds from the start of a connection to the end of its first headers."""

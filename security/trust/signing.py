@@ -16,6 +16,8 @@ from itertools import pairwise
 from typing import ClassVar, NoReturn, Self
 
 from msgspec.structs import replace
+from nacl import bindings
+from nacl.exceptions import CryptoError
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
 from covey.util.values import Value
@@ -60,9 +62,7 @@ class Signer:
 
     def sign(self, purpose: str, message: bytes) -> bytes:
         """Return the signature, 64 bytes, over `covey `, purpose, NUL and message."""
-        from nacl.bindings import crypto_sign
-
-        return crypto_sign(_signed_bytes(purpose, message), self._secret)[:SIGNATURE_SIZE]
+        return bindings.crypto_sign(_signed_bytes(purpose, message), self._secret)[:SIGNATURE_SIZE]
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Signer):
@@ -78,14 +78,11 @@ class Signer:
 
 def is_signed(public_key: bytes, signature: bytes, purpose: str, message: bytes) -> bool:
     """Whether a signature was made with the private key for `public_key` for this purpose. Never raises."""
-    from nacl.bindings import crypto_sign_open
-    from nacl.exceptions import CryptoError
-
     # PyNaCl passes a key of any size to libsodium, which would read past the end of a short one.
     if len(public_key) != _PUBLIC_KEY_SIZE or len(signature) != SIGNATURE_SIZE:
         return False
     try:
-        crypto_sign_open(signature + _signed_bytes(purpose, message), public_key)
+        bindings.crypto_sign_open(signature + _signed_bytes(purpose, message), public_key)
     except CryptoError:
         return False
     return True

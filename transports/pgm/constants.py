@@ -74,5 +74,3 @@ WIRE_OVERHEAD: Final = IPV4_HEADER + UDP_HEADER
 """Bytes that count towards a rate limit in addition to each packet."""
 MIN_BURST: Final = 65_536
 """Bytes that may be sent in a burst, however low the rate is."""
-
-__all__ = [name for name in dir() if name.isupper()]
