@@ -14,7 +14,7 @@ pytestmark = pytest.mark.lan
 
 DOCS = Path(__file__).parents[3] / "docs"
 _COMMAND = re.compile(r"^(\w+)\$ covey ([^|\n]+)", re.M)
-_LOG_LINE = re.compile(r"^[\d-]{10}T\d\d:\d\d:[\d.]+ (?!covey:).+$", re.M)
+_LOG_LINE = re.compile(r"^[\d-]{10}T\d\d:\d\d:[\d.]+ .+$", re.M)
 
 
 def stable_part(line):

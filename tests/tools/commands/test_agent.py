@@ -112,7 +112,7 @@ async def test_a_dns_port_in_use_is_no_crash(lan):
         taken.bind(("127.0.0.1", 53))
         taken.listen()
         done = await second.run(covey_command("agent", "--name", "late", "--dns", "53"), check=False)
-    assert re.match(r"[\d-]+T[\d:.]+ covey: DNS port 53: .*systemd-resolved", done.errors)
+    assert re.match(r"covey: [\d-]+T[\d:.]+ DNS port 53: .*systemd-resolved", done.errors)
     # The failed agent may or may not have met the watcher, so a further node marks the end of its events.
     await second.start(covey_command("agent", "--name", "next"))
     while (event := await watcher.read_json()).get("name") != "next":
@@ -154,7 +154,7 @@ async def test_the_page_needs_a_token_where_it_would_expose_a_protected_mesh(
         agent.terminate()
         log = (await agent.finish()).errors
         assert token not in log
-        assert all(re.match(r"[\d-]+T[\d:.]+ ", line) for line in log.splitlines())
+        assert all(re.match(r"(covey: )?[\d-]+T[\d:.]+ ", line) for line in log.splitlines())
 
 
 @pytest.mark.lan
