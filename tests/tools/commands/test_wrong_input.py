@@ -31,7 +31,7 @@ def complaint_of(*arguments: str) -> str:
     """Run a command that must fail, and return its one-line error."""
     result = run_covey(*arguments)
     assert result.returncode == 2, result.stderr
-    assert re.match(r"([\d-]+T\S+ )?covey: ", result.stderr)
+    assert re.match(r"covey: ", result.stderr)
     assert result.stderr.count("\n") == 1, result.stderr
     return result.stderr
 
