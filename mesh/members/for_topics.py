@@ -20,7 +20,6 @@ from ..connections.manager import Connections
 from ..connections.wifi import wifi_addresses
 from ..headers import HEADER_HOLDINGS, HEADER_PREFIXES, HEADER_TOPICS, TOPICS_PREFIX
 from ..peer import Peer
-from ..peers.path import Datagrams
 
 if TYPE_CHECKING:
     from covey.messaging.events import SocketEvent
@@ -249,11 +248,6 @@ class MembersForTopics:
         """Return whether a node is known and not evasive."""
         record = self._table.records.get(uuid)
         return record is not None and not record.is_evasive
-
-    def is_busy(self, uuid: UUID) -> bool:
-        """Return whether a peer on the link is silent although its port is open. Elsewhere, a queue may cause that."""
-        record = self._table.peers.get(uuid)
-        return record is not None and record.is_stalled and record.path.datagrams is Datagrams.LINK
 
     def may_be_distant(self, uuid: UUID) -> bool:
         """Return whether a node's only measured round trip was slow. Its timeouts are still those for a LAN."""

@@ -87,11 +87,6 @@ class Subscribers:
         )
         self._given_up.update(filter(self._table.is_alive, self.missed))
 
-    def is_any_heard(self, since: float) -> bool:
-        """Return whether a peer that may want a topic responds, or has been heard since a loop time."""
-        peers = (self._table.peers[uuid] for uuid in self._table.subscribers(includes_evasive=True))
-        return any(self._may_want(one) for one in peers if not one.is_evasive or one.health.heard_at > since)
-
     def _is_needed(self, member: AbsentMember) -> bool:
         return self._discovery.is_subscriber(member) and (
             self._owed is None or member.may_subscribe(self._owed)

@@ -350,52 +350,6 @@ async def test_a_stopped_node_soon_gives_up_a_subscriber_without_progress(world,
     assert 6 < site.seconds < DOCKER_LIMIT
 
 
-@simulated
-async def test_bytes_that_the_kernel_of_a_suspended_subscriber_takes_are_no_progress(world):
-    site = await Site().open(world)
-    await site.publish(3 * BURST, wait=True)
-    site.desk.stop()
-    await site.time(interrupt(site.node, ["SIGTERM"], is_leaving=False))
-    assert site.seconds < 10  # The kernel takes bytes for 10 s, and the slow link prolongs closing.
-
-
-@simulated
-async def test_a_stopped_node_finishes_a_large_message_for_a_subscriber_that_is_briefly_busy(world):
-    site = await Site().open(world)
-    await site.camera.run(site.node.publish("image", 5 * BURST * BLOCK, wait=True))
-    asyncio.get_running_loop().call_later(1, site.desk.block, 4)
-    await site.time(interrupt(site.node, ["SIGTERM"], is_leaving=False))
-    assert len(site.received) == 1
-
-
-async def leave_late(site, monkeypatch):
-    """Leave as a program's second node does, after the first has used up the time since the signal."""
-    monkeypatch.setattr(shutdown, "time_since_signal", lambda: 6.5)
-    await site.time(site.node.__aexit__(SystemExit, ERRORS[Ending.STOPPED], None))
-
-
-@pytest.mark.parametrize("mishap", ["stop", "unplug"])
-@simulated
-async def test_a_late_node_soon_gives_up_a_subscriber_that_has_long_been_silent(world, monkeypatch, mishap):
-    site = await Site().open(world)
-    site.desk.stop() if mishap == "stop" else site.desk.host.unplug()
-    await site.publish(wait=True)
-    await asyncio.sleep(6.5)
-    await leave_late(site, monkeypatch)
-    assert 6.5 + site.seconds < DOCKER_LIMIT
-
-
-@simulated
-async def test_a_late_node_waits_for_a_subscriber_that_is_briefly_busy(world, monkeypatch, caplog):
-    site = await Site().open(world)
-    site.desk.block(5)
-    await site.publish(wait=True)
-    await asyncio.sleep(2.5)
-    await leave_late(site, monkeypatch)
-    assert site.has_all()
-    assert "has not confirmed" not in caplog.text
-
-
 @pytest.mark.parametrize("is_promised", [False, True])
 @simulated
 async def test_sigterm_waits_for_plain_messages_only_if_they_are_promised(world, is_promised):
