@@ -1,7 +1,6 @@
 """Invalid input and system errors produce one line with the problem and its fix, and exit status 2."""
 
 import os
-import re
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -31,7 +30,7 @@ def complaint_of(*arguments: str) -> str:
     """Run a command that must fail, and return its one-line error."""
     result = run_covey(*arguments)
     assert result.returncode == 2, result.stderr
-    assert re.match(r"covey: ", result.stderr)
+    assert result.stderr.startswith("covey: ")
     assert result.stderr.count("\n") == 1, result.stderr
     return result.stderr
 
