@@ -101,6 +101,19 @@ async def test_behind_a_firewall_a_member_with_an_automatic_address_is_reached(l
             assert not await node.find("instrument")
 
 
+async def test_behind_a_firewall_a_route_to_automatic_addresses_is_preferred_to_ipv6(lan, tmp_path):
+    network = lan(["desktop", "device"])
+    misaddress(network, {"device": ADDRESSES["automatic"]})
+    network["desktop"].shell("ip route add 169.254.0.0/16 dev eth0")
+    network["desktop"].shell(FIREWALL)
+    secret = covey.Secret.generate()
+    await start_device(network["device"], secret, tmp_path)
+    with network["desktop"].inside():
+        async with covey.Node(secret=secret) as node:
+            await until(node.peers)
+            assert node.peers()[0].endpoint.startswith("tcp://169.254.7.7:")
+
+
 async def test_a_device_that_loses_its_address_is_down_and_gains_its_link_local_one(lan, tmp_path):
     network = lan(["desktop", "device"])
     former = network["device"].address
