@@ -1,6 +1,7 @@
 """Containment of unexpected errors that peers' data may trigger."""
 
 import asyncio
+import inspect
 import errno
 import logging
 
@@ -91,6 +92,16 @@ async def test_the_exit_of_a_group_cancels_its_tasks_and_all_later_ones() -> Non
     started.append(tasks.create_task(asyncio.Event().wait()))
     await asyncio.wait(started)
     assert [task.cancelled() for task in started] == [True] * 3
+
+
+async def test_a_late_task_leaves_no_unawaited_coroutine_if_the_loop_ends_after_its_only_step() -> None:
+    async with unexpected.ContainedTasks() as tasks:
+        pass
+    work = asyncio.Event().wait()
+    task = tasks.create_task(work)
+    await asyncio.sleep(0)
+    assert task.cancelled()
+    assert inspect.getcoroutinestate(work) == inspect.CORO_CLOSED
 
 
 async def test_stopping_a_task_waits_for_its_cleanup_despite_a_cancellation() -> None:

@@ -177,13 +177,14 @@ class ContainedTasks(asyncio.TaskGroup):
 
     def create_task(self, coro: Any, *, name: str | None = None, **options: Any) -> asyncio.Task[Any]:
         """Start a task; its result is None if it fails."""
-        create = asyncio.create_task if self._is_closing else super().create_task  # A finished group raises.
-        task = create(_contain(coro), name=name, **options)
+        if self._is_closing:  # A finished group raises, and the loop may end before a done callback runs.
+            task = asyncio.create_task(coro, name=name, **options)
+            task.cancel()
+            return task
+        task = super().create_task(_contain(coro), name=name, **options)
         task.add_done_callback(lambda _: coro.close())  # The task may be cancelled before it starts.
         self._unfinished.add(task)
         task.add_done_callback(self._unfinished.discard)
-        if self._is_closing:
-            task.cancel()
         return task
 
 
