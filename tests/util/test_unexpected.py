@@ -1,8 +1,8 @@
 """Containment of unexpected errors that peers' data may trigger."""
 
 import asyncio
-import inspect
 import errno
+import inspect
 import logging
 
 import pytest
