@@ -55,6 +55,7 @@ class Networks(Value):
 
     addresses: tuple[LocalAddress, ...] = ()
     is_router: bool = False
+    link_local: tuple[str, ...] = ()
 
     def containing(self, host: str) -> LocalAddress | None:
         """Return this machine's address in the network that a host belongs to; None if it is in none of them."""
@@ -95,7 +96,9 @@ def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
             ranked.append((rank, own))
     ranked.sort(key=lambda entry: entry[0])
     by_host = {own.host: own for _, own in ranked}
-    return Networks(tuple(by_host.values()), is_router=may_block and forwards_packets())
+    used = (one.interface for one in current_candidates(pins, ipv6=True) if one.is_used)
+    link_local = tuple(row.address for row in used if row.family == 6)[: wire.MAX_ADDRESSES]
+    return Networks(tuple(by_host.values()), may_block and forwards_packets(), link_local)
 
 
 def _host_name() -> str:
@@ -181,6 +184,7 @@ class OwnMachine:
             self._is_direct,
             dict(self._ports.values()),
             self.maintenance,
+            self.networks.link_local if HEADER_HOST in self._config.headers else (),
         )
 
     def set_maintenance(self, reason: str) -> None:

@@ -72,6 +72,8 @@ class Details(Value, omit_defaults=True):
     """The details of the node's ports, by `port_key`."""
     maintenance: str = ""
     """Why the node is in maintenance; empty if it is not."""
+    link_local: tuple[str, ...] = ()
+    """An agent's link-local IPv6 addresses, by which callers recognize the providers on its machine."""
 
     @property
     def hosts(self) -> tuple[str, ...]:

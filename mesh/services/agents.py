@@ -33,6 +33,7 @@ class _Details(Value):
 
     addresses: tuple[str, ...] = ()
     inner: tuple[str, ...] = ()
+    link_local: tuple[str, ...] = ()
     maintenance: str = ""
     kept_tags: tuple[str, ...] = ()
     """The tags that a provider keeps while its agent restarts."""
@@ -59,8 +60,8 @@ class Agents:
         """The agents that have just exited, each with the time at which it is forgotten."""
         self._kept_tags: dict[UUID, frozenset[str]] = {}
         """The tags of each provider that states those of its restarting agent."""
-        self._without_nat: set[UUID] = set()
-        """The agents that this node is known to see at an address of their own machine."""
+        self._addresses: dict[UUID, set[str]] = {}
+        """The addresses that are known to belong to each agent's machine, and not to a router."""
         self._timer = EarliestTimer(self._expire)
 
     def start(self) -> None:
@@ -81,16 +82,26 @@ class Agents:
         """Return the agents that may be restarting, and were not in maintenance."""
         return [agent for agent in self.absent() if agent.uuid not in self._maintenance]
 
+    def addresses_of(self, peer: Peer) -> set[str]:
+        """Return the addresses at which this node may see the other nodes on a peer's machine."""
+        return {address_of(peer), *self._addresses.get(peer.uuid, ())}
+
     def is_on_machine_of(self, agent: Peer, peer: Peer) -> bool:
         """Return whether a peer runs on an agent's machine.
 
         Behind NAT, all machines of a site have the router's address, so their host names must match too. Elsewhere the
         address is enough, because a container on the host's network may have a host name of its own.
+
+        On a link, some nodes of one machine may be met by IPv4 and others by link-local IPv6. Then the agent must state
+        the peer's address, and the host names must match, because that address may also be in use on another link.
         """
-        if host_of(peer) != host_of(agent):
+        own_addresses = self._addresses.get(agent.uuid, ())
+        has_same_host = _host_of(peer) == _host_of(agent)
+        is_met_by_link_local = "%" in agent.endpoint or "%" in peer.endpoint
+        if not (has_same_host or (is_met_by_link_local and address_of(peer) in own_addresses)):
             return False
         known_names = {machine_in(peer.headers), machine_in(agent.headers)} - {""}
-        return agent.uuid in self._without_nat or len(known_names) < 2
+        return (has_same_host and address_of(agent) in own_addresses) or len(known_names) < 2
 
     def with_kept_tags(self, provider: Peer) -> Peer:
         """Return a provider whose groups include the tags that it keeps while its agent restarts."""
@@ -147,8 +158,11 @@ class Agents:
         if HEADER_HOST not in agent.headers or agent.uuid not in self._members.known():
             return
         details = self._members.details_of(agent.uuid)
-        if agent.uuid not in self._without_nat and _has_own_address(agent, _decode(details)):
-            self._without_nat.add(agent.uuid)
+        known = self._addresses.get(agent.uuid, set())
+        # An agent that loses the address at which this node sees it is still not behind NAT.
+        addresses = _own_addresses(agent, _decode(details)) | (known & {address_of(agent)})
+        if addresses != known:
+            self._addresses[agent.uuid] = addresses
             self._on_change(agent.groups)
         reason = _maintenance_in(details)
         former = self._maintenance.pop(agent.uuid, "")
@@ -185,7 +199,7 @@ class Agents:
 
     def _forget(self, agent: Peer) -> None:
         self._absent.pop(agent.uuid, None)
-        self._without_nat.discard(agent.uuid)
+        self._addresses.pop(agent.uuid, None)
         self._maintenance.pop(agent.uuid, None)
         self._on_change(agent.groups)
 
@@ -197,17 +211,23 @@ class Agents:
                 self._timer.set(until)
 
 
-def host_of(peer: Peer) -> str:
+def _host_of(peer: Peer) -> str:
     """Return a peer's endpoint without its port."""
     return peer.endpoint.rpartition(":")[0]
 
 
-def _has_own_address(agent: Peer, details: _Details) -> bool:
-    """Return whether this node sees an agent at an address of that agent's machine, and not at a router's."""
-    seen = host_of(agent).partition("://")[2]
-    is_ipv6 = seen.startswith("[")
-    is_listed = any(entry.partition("/")[0] == seen for entry in (*details.addresses, *details.inner))
-    return is_ipv6 or is_listed or is_local_address(seen)
+def address_of(peer: Peer) -> str:
+    """Return the address in a peer's endpoint, without a zone."""
+    return _host_of(peer).partition("://")[2].strip("[]").partition("%")[0]
+
+
+def _own_addresses(agent: Peer, details: _Details) -> set[str]:
+    """Return the addresses of an agent's machine. The one at which this node sees the agent may be a router's."""
+    listed = {entry.partition("/")[0] for entry in (*details.addresses, *details.link_local)}
+    seen = address_of(agent)
+    is_ipv6 = "[" in agent.endpoint
+    is_inner = any(entry.partition("/")[0] == seen for entry in details.inner)
+    return listed | {seen} if is_ipv6 or is_inner or is_local_address(seen) else listed
 
 
 def with_tags_stated(details: str, kept_tags: Collection[str]) -> str:

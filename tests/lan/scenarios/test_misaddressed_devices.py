@@ -2,11 +2,13 @@
 
 import asyncio
 import sys
+from contextlib import AsyncExitStack
 
 import pytest
 
 import covey
 from covey.mesh.connections.diagnosis import IN_OTHER_SUBNET
+from covey.mesh.headers import HEADER_HOST
 from covey.tools.catalog.formats import prometheus_targets
 from tests.lan.scenarios.test_pairing import FIREWALL
 from tests.waiting import until
@@ -29,6 +31,11 @@ ADDRESSES = {
     "automatic": "ip addr add 169.254.7.7/16 brd + scope link dev eth0; ip route add default dev eth0",
     "none": "true",
 }
+DROP_DATAGRAMS = """
+nft add table inet filter
+nft add chain inet filter input '{ type filter hook input priority 0; }'
+nft add rule inet filter input meta nfproto %s udp sport %s drop
+"""
 
 
 def misaddress(network, addresses):
@@ -112,6 +119,29 @@ async def test_behind_a_firewall_a_route_to_automatic_addresses_is_preferred_to_
         async with covey.Node(secret=secret) as node:
             await until(node.peers)
             assert node.peers()[0].endpoint.startswith("tcp://169.254.7.7:")
+
+
+@pytest.mark.parametrize("by_ipv6", ["agent", "provider"])
+async def test_a_provider_has_its_agents_tags_although_only_one_of_them_is_met_by_ipv6(lan, by_ipv6):
+    network = lan(["desktop", "device"])
+    misaddress(network, {"device": ADDRESSES["automatic"]})
+    network["desktop"].shell("ip route add 169.254.0.0/16 dev eth0")
+    async with AsyncExitStack() as stack:
+        with network["device"].inside():
+            agent = covey.Node("agent", trust="open", headers={HEADER_HOST: "device"})
+            await stack.enter_async_context(agent)
+            await agent._running.start_machine().announce()
+            await agent.join("gpu")
+            provider = await stack.enter_async_context(covey.Node("provider", trust="open"))
+            await stack.enter_async_context(provider.serve("work", lambda _call: "done"))
+        for node in (agent, provider):
+            blocked = "ipv4" if node.name == by_ipv6 else "ipv6"
+            network["desktop"].shell(DROP_DATAGRAMS % (blocked, node.endpoint.rpartition(":")[2]))
+        with network["desktop"].inside():
+            caller = await stack.enter_async_context(covey.Node(trust="open", discover="beacon"))
+            await caller.wait_for_peers(2)
+            assert [peer.name for peer in caller.peers() if "%" in peer.endpoint] == [by_ipv6]
+            assert await caller.call("work", None, tags="gpu") == "done"
 
 
 async def test_a_device_that_loses_its_address_is_down_and_gains_its_link_local_one(lan, tmp_path):

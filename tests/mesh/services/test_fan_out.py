@@ -1,4 +1,5 @@
 import asyncio
+import json
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -7,7 +8,7 @@ from msgspec.structs import replace
 
 from covey.errors import NoService, ServiceError
 from covey.mesh import Offered, Peer, Withdrew
-from covey.mesh.headers import HEADER_HOST
+from covey.mesh.headers import HEADER_HOST, HEADER_MACHINE
 from covey.mesh.services.agents import Agents
 from covey.mesh.services.fan_out import recipients
 from covey.security.trust.permissions import Permissions
@@ -79,3 +80,35 @@ async def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine(
     other_member = replace(beside, public_key=b"another member")
     authority = SimpleNamespace(permissions_of=lambda _key: Permissions())
     assert called([agent, other_member], [other_member], ["gpu"], authority) == [agent]
+
+
+@pytest.mark.parametrize(
+    ("agent_host", "provider_host", "provider_name", "inherits"),
+    [
+        ("169.254.7.7", "[fe80::7%eth0]", "device", True),
+        ("[fe80::7%eth0]", "169.254.7.7", "device", True),
+        ("[fe80::7%eth0]", "[fe80::7%eth0]", "container", True),
+        # Devices that were made from one image have the same host name.
+        ("169.254.7.7", "[fe80::8%eth0]", "device", False),
+        ("[fe80::7%eth0]", "169.254.8.8", "device", False),
+        # Another link may have a machine with the same address.
+        ("[fe80::7%eth0]", "[fe80::7%eth1]", "other", False),
+        ("[fe80::7%eth0]", "169.254.7.7", "other", False),
+        # The addresses of an agent behind NAT mean nothing here.
+        ("203.0.113.1", "169.254.7.7", "device", False),
+    ],
+)
+async def test_an_agent_and_a_provider_that_are_met_by_different_protocols(
+    agent_host, provider_host, provider_name, inherits
+):
+    headers = {HEADER_HOST: "device", HEADER_MACHINE: "device"}
+    agent = Peer(UUID(int=1), "", f"tcp://{agent_host}:1", headers, frozenset({"gpu"}))
+    provider = Peer(UUID(int=2), "", f"tcp://{provider_host}:2", {HEADER_MACHINE: provider_name}, frozenset())
+    peers = {agent.uuid: agent, provider.uuid: provider}
+    details = {agent.uuid: json.dumps({"addresses": ["169.254.7.7/16"], "link_local": ["fe80::7"]})}
+    members = SimpleNamespace(peers=peers.values, known=peers.keys, peer=peers.get, details_of=details.get)
+    agents = Agents(members, lambda _tags: None)
+    agents.start()
+    assert recipients([agent, provider], [provider], ["gpu"], None, agents) == [
+        provider if inherits else agent
+    ]
