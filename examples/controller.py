@@ -10,11 +10,17 @@ import covey
 
 
 def describe(instance):
-    """Return a line about an instrument. A real controller would connect to instance.address and instance.port."""
+    """Return a line about an instrument. A real controller would connect to the address in that line."""
     found = instance.properties
-    is_usable = instance.state in ("up", "hidden") and instance.addresses
-    state = found.get("state") if is_usable else instance.reason or instance.state
-    return f"{found.get('serial')} ({found.get('model')}) at {instance}: {state}"
+    label = f"{found.get('serial')} ({found.get('model')})"
+    if instance.state == "up":
+        return f"{label} at {instance}: {found.get('state')}"
+    problem = instance.reason or instance.state
+    # An instrument with a wrong or lost IP address has a link-local one only if its port answers there.
+    for address in instance.addresses:
+        if address.startswith("fe80:"):
+            return f"{label} at [{address}]:{instance.port}: {found.get('state')}, although {problem}"
+    return f"{label} at {instance}: {problem}"
 
 
 async def main():

@@ -48,6 +48,31 @@ async def test_the_controller_sees_instruments_arrive_change_and_leave(lan):
     assert "Traceback" not in controller.errors() + scope.errors()
 
 
+async def test_the_controller_shows_a_working_address_of_a_hidden_or_down_instrument(lan):
+    network = lan(["desktop", "factory", "none"])
+    misaddress(network, {"factory": ADDRESSES["factory"]})
+    for name in ("factory", "none"):
+        await network[name].start([sys.executable, str(EXAMPLES / "instrument.py"), name, "DS1054"])
+    controller = await network["desktop"].start([sys.executable, str(EXAMPLES / "controller.py")])
+    lines = []
+
+    async def shown(pattern):
+        while not (match := re.search(pattern, "\n".join(lines))):
+            lines.append(await controller.readline())
+        return match
+
+    await shown(r"none \(DS1054\) at [\d.:]+ idle")
+    misaddress(network, {"none": ADDRESSES["none"]})
+    for name in ("factory", "none"):
+        match = await shown(rf"{name} \(DS1054\) at \[(fe80:.+)\]:(\d+): idle")
+        with network["desktop"].inside():
+            reader, writer = await asyncio.open_connection(match[1], int(match[2]))
+        writer.write(b"*IDN?\n")
+        assert await reader.readline() == f"DS1054,{name}\n".encode()
+        writer.close()
+        await writer.wait_closed()
+
+
 async def test_the_guides_application_reaches_its_devices_and_dns_sd_lists_them(lan):
     page = (EXAMPLES.parent / "docs" / "discovery.md").read_text(encoding="utf-8")
     device, application, longer = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:3]
