@@ -169,3 +169,19 @@ def test_an_exhausted_limit_is_named_and_not_called_a_bug(caplog, error, limit):
         raise error
     assert "ulimit" in caplog.text
     assert "report" not in caplog.text
+
+
+async def test_a_late_task_does_not_start_under_an_eager_task_factory() -> None:
+    async def work() -> None:
+        started.append(True)
+
+    started: list[bool] = []
+    async with unexpected.ContainedTasks() as tasks:
+        pass
+    loop = asyncio.get_running_loop()
+    factory = loop.get_task_factory()
+    loop.set_task_factory(asyncio.eager_task_factory)
+    task = tasks.create_task(work())
+    loop.set_task_factory(factory)
+    await asyncio.wait([task])
+    assert (task.cancelled(), started) == (True, [])

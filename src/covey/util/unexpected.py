@@ -178,7 +178,7 @@ class ContainedTasks(asyncio.TaskGroup):
     def create_task(self, coro: Any, *, name: str | None = None, **options: Any) -> asyncio.Task[Any]:
         """Start a task; its result is None if it fails."""
         if self._is_closing:  # A finished group raises, and the loop may end before a done callback runs.
-            task = asyncio.create_task(coro, name=name, **options)
+            task = asyncio.Task(coro, name=name)  # The program's task factory might start it eagerly.
             task.cancel()
             return task
         task = super().create_task(_contain(coro), name=name, **options)
