@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from covey.discovery.interfaces import routable_addresses
-from covey.errors import KeyFileError
+from covey.errors import KeyFileError, as_key_file_error
 from covey.security.key_file import write_key_file
 from covey.system.entries import make_folders
 from covey.system.files import locked
@@ -98,10 +98,8 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
     certificate = os.path.join(folder, CERTIFICATE_FILE)
     key = os.path.join(folder, "mqtt-key.pem")
     if not os.path.exists(certificate):
-        try:
+        with as_key_file_error(folder):
             make_folders(folder)
-        except OSError as error:
-            raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
         with locked(folder):
             # A broker and an agent that start together must not each serve a certificate of their own.
             if not os.path.exists(certificate):
@@ -190,13 +188,11 @@ def _load_identity(context: ssl.SSLContext, certificate: str, key: str | None) -
 
 
 def _read(path: str) -> bytes:
-    try:
+    with as_key_file_error(path):
         if os.path.exists(path) and not os.path.isfile(path):
             raise KeyFileError(path, "not a regular file")
         with open(path, "rb") as file:
             return file.read(_MAX_FILE_SIZE)
-    except OSError as error:
-        raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
 
 
 def _certificates_in(path: str) -> str:

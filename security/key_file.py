@@ -9,7 +9,7 @@ import stat
 from collections.abc import Sequence
 from io import FileIO
 
-from covey.errors import KeyFileError
+from covey.errors import KeyFileError, reason_of
 from covey.system.entries import open_for_reading
 from covey.system.permissions import check_secret, warn_if_unprotected
 from covey.system.private_files import write_file
@@ -64,9 +64,9 @@ def read_key_file(
     except FileNotFoundError as error:
         has_folder = os.path.isdir(os.path.dirname(name) or ".")
         advice = f"make one with: {shell_command(*create_command)}" if create_command and has_folder else ""
-        raise KeyFileError(name, _reason(error), advice) from error
+        raise KeyFileError(name, reason_of(error), advice) from error
     except OSError as error:
-        raise KeyFileError(name, _reason(error)) from error
+        raise KeyFileError(name, reason_of(error)) from error
 
 
 def file_version(path: str | os.PathLike[str]) -> tuple[int, ...]:
@@ -145,7 +145,7 @@ def write_key_file(
     except FileExistsError as error:
         raise KeyFileError(target, "already exists; not overwritten") from error
     except OSError as error:
-        raise KeyFileError(target, _reason(error)) from error
+        raise KeyFileError(target, reason_of(error)) from error
 
 
 def remove_leftovers(folder: str) -> None:
@@ -153,7 +153,3 @@ def remove_leftovers(folder: str) -> None:
     with contextlib.suppress(OSError):
         for name in filter(re.compile(_LEFTOVER).fullmatch, os.listdir(folder)):
             os.unlink(os.path.join(folder, name))
-
-
-def _reason(error: OSError) -> str:
-    return (error.strerror or str(error)).lower()

@@ -6,7 +6,7 @@ import sys
 from contextlib import closing, suppress
 from itertools import count
 
-from covey.errors import ResourceError
+from covey.errors import ResourceError, as_resource_error
 from covey.util.logs import get_logger
 
 from .descriptors import closing_on_error
@@ -49,10 +49,8 @@ def keep_private(path: str) -> None:
     Raises:
         ResourceError: it cannot be opened.
     """
-    try:
+    with as_resource_error(path):
         create_if_missing(path)
-    except OSError as error:
-        raise ResourceError.of(path, error) from error
     try:
         if sys.platform != "win32" and os.stat(path).st_mode & 0o777 != 0o600:
             os.chmod(path, 0o600)
@@ -84,13 +82,11 @@ def set_aside(path: str) -> str:
     """
     candidates = (f"{path}.damaged-{number}" for number in count(1))
     target = next(candidate for candidate in candidates if not os.path.lexists(candidate))
-    try:
+    with as_resource_error(path):
         # The journal goes first, because SQLite would apply it to a new database.
         for suffix in ("-wal", ""):
             if os.path.exists(path + suffix):
                 replace_file(path + suffix, target + suffix)
-    except OSError as error:
-        raise ResourceError.of(path, error) from error
     return target
 
 
@@ -151,10 +147,8 @@ def recreate(database: sqlite3.Connection, path: str) -> None:
     """
     copy_path = f"{path}.new"
     write_copy(database, copy_path)
-    try:
+    with as_resource_error(path):
         with suppress(FileNotFoundError):
             os.remove(f"{path}-wal")  # SQLite would apply the old journal to the copy.
         os.replace(copy_path, path)
-    except OSError as error:
-        raise ResourceError.of(path, error) from error
     database.close()

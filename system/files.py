@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from covey.errors import KeyFileError
+from covey.errors import KeyFileError, reason_of
 
 from .entries import FolderEntry, make_folders, resolved
 from .own_folders import is_in_own_folders
@@ -124,7 +124,7 @@ def locked(folder: str) -> Iterator[None]:
             descriptor = _open_or_create(entry)
     except OSError as error:
         if error.errno not in _NOT_WRITABLE:
-            raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
+            raise KeyFileError(folder, reason_of(error)) from error
         yield
         return
     try:

@@ -11,7 +11,7 @@ from collections import deque
 from contextlib import nullcontext
 from typing import Final, cast
 
-from covey.errors import ResourceError
+from covey.errors import as_resource_error
 from covey.system.descriptors import closing_on_error, create_socket_pair
 from covey.util.forked import close_in_children
 from covey.util.native import native
@@ -33,10 +33,8 @@ class SocketPairTransport(IpcTransport):
 
     async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
         """Take the name."""
-        try:
+        with as_resource_error(endpoint):
             listener = _PairListener(endpoint)
-        except OSError as error:
-            raise ResourceError.of(endpoint, error) from error
         return [ListeningSocket(cast("socket.socket", listener), endpoint)]
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:

@@ -12,7 +12,7 @@ from typing import Any
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from covey.errors import ResourceError
+from covey.errors import as_resource_error
 from covey.messaging.admission import HalfOpen
 from covey.system.servers import Server, start_server
 from covey.util.logs import get_logger
@@ -79,10 +79,8 @@ class HttpListener:
             await self._runner.setup()
         make_handler = self._runner.server
         assert make_handler is not None
-        try:
+        with as_resource_error(f"TCP port {port}"):
             server = await start_server(lambda: HttpConnection(self, make_handler), host, port)
-        except OSError as error:
-            raise ResourceError.of(f"TCP port {port}", error) from error
         self._servers.append(server)
         return server
 

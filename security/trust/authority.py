@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import field
 
-from covey.errors import KeyFileError, OptionError, ProtocolError
+from covey.errors import KeyFileError, OptionError, ProtocolError, as_key_file_error, reason_of
 from covey.system.files import locked
 from covey.system.own_folders import STATE_VARIABLE, state_path
 from covey.system.permissions import why_writable_by_others
@@ -132,7 +132,7 @@ class Authority:
         except ProtocolError as error:
             raise KeyFileError(path, str(error)) from error
         except OSError as error:
-            raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
+            raise KeyFileError(path, reason_of(error)) from error
         if reason:
             raise KeyFileError(path, reason)
         if membership.certificate.curve_key != self.keys.public_bytes:
@@ -187,10 +187,8 @@ class Authority:
             )
 
     def _guests(self) -> dict[str, bytes]:
-        try:
+        with as_key_file_error(self.directory):
             names = sorted(name for name in os.listdir(self.directory) if name.endswith(GUEST_SUFFIX))
-        except OSError as error:
-            raise KeyFileError(self.directory, (error.strerror or str(error)).lower()) from error
         guests: dict[str, bytes] = {}
         for name in names[:MAX_GUESTS]:
             try:

@@ -13,7 +13,7 @@
 import contextlib
 import os
 
-from covey.errors import KeyFileError, ProtocolError
+from covey.errors import KeyFileError, ProtocolError, as_key_file_error
 from covey.system.entries import make_folders
 
 from ..key_file import read_key_file, remove_leftovers, write_key_file
@@ -63,10 +63,8 @@ class IssuerFolder:
     def create(self) -> None:
         """Create the folders that are missing."""
         for path in (self.path, self.members_path):
-            try:
+            with as_key_file_error(path):
                 make_folders(path)
-            except OSError as error:
-                raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
 
     def remove_leftovers(self) -> None:
         """Remove the temporary files of interrupted writes."""
@@ -122,10 +120,8 @@ class IssuerFolder:
     def members(self) -> list[Certificate]:
         """Return the stored certificates, sorted by name."""
         folder = self.members_path
-        try:
+        with as_key_file_error(folder):
             paths = [os.path.join(folder, name) for name in os.listdir(folder) if not name.startswith(".")]
-        except OSError as error:
-            raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
         return sorted(map(self._read_member, paths), key=lambda member: (member.name, member.serial))
 
     def current_certificate(self, certificate: Certificate) -> Certificate | None:

@@ -15,7 +15,7 @@ import os
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
-from covey.errors import KeyFileError, ProtocolError
+from covey.errors import KeyFileError, ProtocolError, as_key_file_error, reason_of
 from covey.security.key_file import write_key_file
 from covey.system.files import sync_file
 from covey.util.values import Value
@@ -99,7 +99,7 @@ class Journal:
         except FileNotFoundError:
             content = b""
         except OSError as error:
-            raise KeyFileError(self.path, (error.strerror or str(error)).lower()) from error
+            raise KeyFileError(self.path, reason_of(error)) from error
         self._size = content.rfind(b"\n") + 1
         """Offset of the end of the last complete line. Anything after it is an interrupted write."""
         predecessors = [_INITIAL_SIGNATURE]
@@ -137,19 +137,16 @@ class Journal:
         if not os.path.lexists(self.path):
             # Under sudo, this gives the file to the owner of the folder, like the authority's other files.
             write_key_file(self.path, "", secret=True, overwrite=False)
-        try:
-            with open(os.open(self.path, os.O_WRONLY), "wb", buffering=0) as file:
+        with as_key_file_error(self.path), open(os.open(self.path, os.O_WRONLY), "wb", buffering=0) as file:
+            file.truncate(self._size)
+            file.seek(self._size)
+            try:
+                if file.write(line) != len(line):
+                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
+                sync_file(file.fileno())
+            except BaseException:
                 file.truncate(self._size)
-                file.seek(self._size)
-                try:
-                    if file.write(line) != len(line):
-                        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
-                    sync_file(file.fileno())
-                except BaseException:
-                    file.truncate(self._size)
-                    raise
-        except OSError as error:
-            raise KeyFileError(self.path, (error.strerror or str(error)).lower()) from error
+                raise
         self._size += len(line)
         self.entries.append(entry)
         self.signatures.append(signature)

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Mapping
 
-from covey.errors import KeyFileError, OptionError
+from covey.errors import KeyFileError, OptionError, as_key_file_error, reason_of
 from covey.system.permissions import why_writable_by_others
 from covey.util.values import Value
 
@@ -62,7 +62,7 @@ class Pinned:
             names = sorted(os.listdir(self.directory))
             reason = why_writable_by_others(self.directory)
         except OSError as error:
-            reason = (error.strerror or str(error)).lower()
+            reason = reason_of(error)
             raise OptionError(
                 "pinned", f"{self.directory}: {reason}; must be a directory of certificates"
             ) from None
@@ -97,11 +97,9 @@ class Pinned:
 
 def _read_pin(path: str) -> Pin:
     info = describe(path, is_public=True)
-    try:
+    with as_key_file_error(path):
         # `read` has checked the parent folders, unless this is a symbolic link.
         reason = why_writable_by_others(path, folders=os.path.islink(path))
-    except OSError as error:
-        raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
     if reason:
         raise KeyFileError(path, reason)
     try:

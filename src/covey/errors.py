@@ -41,7 +41,8 @@ Each error carries its details as attributes and builds its message from them. C
 escaped, because it may quote a peer; the attributes have the original text.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from errno import EINVAL
 from typing import Any
 
@@ -410,6 +411,29 @@ class CallTimeout(CallFailed, TimeoutError):
 
 class ProviderGone(CallFailed):
     """The provider left, or was lost, before it answered."""
+
+
+def reason_of(error: OSError) -> str:
+    """Return the message of a failed system call in lower case, to follow a file's name."""
+    return (error.strerror or str(error)).lower()
+
+
+@contextmanager
+def as_key_file_error(path: str) -> Iterator[None]:
+    """Turn an OSError in the block into a KeyFileError about a file or folder."""
+    try:
+        yield
+    except OSError as error:
+        raise KeyFileError(path, reason_of(error)) from error
+
+
+@contextmanager
+def as_resource_error(what: str) -> Iterator[None]:
+    """Turn an OSError in the block into a ResourceError about a resource or operation."""
+    try:
+        yield
+    except OSError as error:
+        raise ResourceError.of(what, error) from error
 
 
 def _with_advice(reason: str, advice: str) -> str:

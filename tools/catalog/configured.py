@@ -7,7 +7,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from covey.errors import CoveyError, OptionError, ResourceError
+from covey.errors import CoveyError, OptionError, ResourceError, as_resource_error
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.catalog.wire import maintenance_text
 from covey.mesh.headers import MAX_GROUPS
@@ -253,8 +253,5 @@ def _combined(fixed: AgentConfig, config: AgentConfig, other_services: int = 0) 
 
 
 def _read(file: str) -> bytes:
-    try:
-        with open(file, "rb") as stream:
-            return stream.read(MAX_FILE_SIZE + 1)
-    except OSError as error:
-        raise ResourceError.of(file, error) from error
+    with as_resource_error(file), open(file, "rb") as stream:
+        return stream.read(MAX_FILE_SIZE + 1)

@@ -11,7 +11,7 @@ from typing import Any
 
 from covey.discovery.beacon.routes import Mode
 from covey.endpoint import TcpAddress
-from covey.errors import EndpointError, ProtocolError, ResourceError
+from covey.errors import EndpointError, ProtocolError, as_resource_error
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Rep
 from covey.tools.listening import OpenPort, bind_any, listening
@@ -40,10 +40,8 @@ async def answer(
     Raises:
         ResourceError: a port is in use.
     """
-    try:
+    with as_resource_error(f"UDP port {PORT}"):
         udp = bind_any(socket.SOCK_DGRAM, PORT)
-    except OSError as error:
-        raise ResourceError.of(f"UDP port {PORT}", error) from error
     with udp:
         has_ipv6 = udp.family == socket.AF_INET6
         async with (

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from covey.errors import ResourceError
+from covey.errors import ResourceError, as_resource_error
 from covey.system.interface_lookup import interface_addresses
 from covey.system.interface_record import Interface
 from covey.system.interface_watch import InterfaceWatch
@@ -29,10 +29,8 @@ class InterfaceTracker:
         """The interface that the sockets currently use."""
         self._is_down = False
         self._watch = InterfaceWatch(self._check)
-        try:
+        with as_resource_error(endpoint.text):
             self._watch.start()
-        except OSError as error:
-            raise ResourceError.of(endpoint.text, error) from error
 
     def close(self) -> None:
         """Stop tracking the interface."""

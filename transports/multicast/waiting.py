@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 
-from covey.errors import EndpointError, ResourceError
+from covey.errors import EndpointError, ResourceError, as_resource_error
 from covey.system.interface_watch import InterfaceWatch
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import Link, LinkOwner, Message
@@ -33,10 +33,8 @@ class WaitingLink(BaseGroupLink):
         self._is_paused = False
         self._reason = ""
         self._watch = InterfaceWatch(self._try_to_open)
-        try:
+        with as_resource_error(address):
             self._watch.start()
-        except OSError as error:
-            raise ResourceError.of(address, error) from error
 
     def start(self) -> None:
         """Notify the owner that the link is ready."""
