@@ -254,6 +254,11 @@ def json_option(command: Command) -> Command:
     return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)
 
 
+def tag_option(help_text: str) -> Callable[[Command], Command]:
+    """Return a decorator that adds the repeatable --tag TAG, which the command gets as `tags`."""
+    return click.option("--tag", "tags", multiple=True, metavar="TAG", help=help_text)
+
+
 def wait_option(help_text: str) -> Callable[[Command], Command]:
     """Return a decorator that adds --wait SECONDS. Without the option, the command gets a `timeouts.Default` of 2."""
 

@@ -14,7 +14,7 @@ from covey.tools.calls import answer_fields, answer_text, error_fields, property
 from covey.tools.durations import TimeRange
 from covey.tools.input import messages_from
 from covey.tools.nodes import failure_text, find_peer, incomplete_text, no_peers_text, open_node
-from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
+from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, tag_option, wait_option
 from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
 from covey.tools.typed_text import typed_name, typed_text
@@ -44,13 +44,7 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Call every node that offers it, and print each name with its answer.",
 )
-@click.option(
-    "--tag",
-    "tags",
-    multiple=True,
-    metavar="TAG",
-    help="Call only nodes with this tag; repeatable. With --all, one that lacks the service is a failure.",
-)
+@tag_option("Call only nodes with this tag; repeatable. With --all, one that lacks the service is a failure.")
 @click.option(
     "--timeout",
     type=TimeRange(min=0, min_open=True),

@@ -10,7 +10,7 @@ from covey.files.wire import DEFAULT_INBOX
 from covey.mesh.config import checked_group
 from covey.tools.advice import printable
 from covey.tools.nodes import open_node
-from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
+from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, tag_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_daemon
 
@@ -24,13 +24,7 @@ from covey.tools.signals import run_daemon
     metavar="NAME",
     help="The name by which senders choose FOLDER.",
 )
-@click.option(
-    "--tag",
-    "tags",
-    multiple=True,
-    metavar="TAG",
-    help="Tag this receiver, for `covey send --tag`; repeatable.",
-)
+@tag_option("Tag this receiver, for `covey send --tag`; repeatable.")
 @mesh_options
 @json_option
 def command(options: MeshOptions, folder: str, inbox: str, tags: tuple[str, ...], *, as_json: bool) -> int:

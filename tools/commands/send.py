@@ -13,7 +13,7 @@ from covey.files.wire import DEFAULT_INBOX, DEFAULT_WAIT
 from covey.tools.advice import count_text, printable
 from covey.tools.durations import TimeRange
 from covey.tools.nodes import failure_text, open_node
-from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
+from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, tag_option
 from covey.tools.output import write_json, write_line, write_notice, write_progress
 from covey.tools.signals import run_daemon, run_interruptible
 from covey.util.sizes import size_text
@@ -37,13 +37,7 @@ _LEAVING_TIME = 1.0
 @click.option(
     "--to", multiple=True, metavar="MACHINE", help="Send only to this machine, and expect it; repeatable."
 )
-@click.option(
-    "--tag",
-    "tags",
-    multiple=True,
-    metavar="TAG",
-    help="Send only to machines that have this tag; repeatable.",
-)
+@tag_option("Send only to machines that have this tag; repeatable.")
 @click.option("--count", type=int, default=1, metavar="N", help="Expect at least this many machines.")
 @click.option(
     "--wait",
