@@ -37,7 +37,7 @@ from covey.tools.certificates import (
     report_withdrawn,
     write_document,
 )
-from covey.tools.durations import Duration
+from covey.tools.durations import valid_option
 from covey.tools.membership import certificate_for, member_keys, report_restart, save_membership
 from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument
 from covey.tools.output import show_fields, write_json, write_line, write_notice
@@ -222,9 +222,7 @@ def request(
 @authority_option
 @click.option("--name", help="Name of the member. Default: as in the request.")
 @click.option("--role", "roles", multiple=True, help="A role, for applications; repeatable.")
-@click.option(
-    "--valid", type=Duration(), default="365d", show_default=True, help="Validity period: 90d, 12h, 30m."
-)
+@valid_option("Validity period: 90d, 12h, 30m.")
 @permission_options
 @click.option(
     "-o",
