@@ -19,6 +19,7 @@ from covey.discovery.gossip.wire import ControlMessage, encode
 from covey.discovery.seeds import seed_endpoint
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import AuthenticationFailed, CoveyError, OptionError, PeerRefused, ResourceError
+from covey.mesh.config import require_etcd_client
 from covey.messaging import Dealer
 from covey.messaging.events import HandshakeSucceeded
 from covey.system.tls import probing_context
@@ -127,7 +128,8 @@ _QUOTA_REMEDY = (
 
 
 async def check_etcd(store: EtcdStore) -> list[Finding]:
-    """Request our records from each etcd server; return a finding for each."""
+    """Request our records from each etcd server; return a finding for each. Raises OptionError without aiohttp."""
+    require_etcd_client()
     return list(await asyncio.gather(*(_check_etcd(store, url) for url in store.endpoints)))
 
 

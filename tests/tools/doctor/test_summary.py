@@ -1,12 +1,14 @@
 """The doctor omits what is not in use, but never a fault, and ends with a verdict."""
 
 import os
+import subprocess
+import sys
 
 import pytest
 
 from covey.tools.doctor.facts import Finding, Verdict, fault, note, ok, warning
 from covey.tools.doctor.summary import in_use, verdict_line
-from tests.tools.cli import run_covey
+from tests.tools.cli import covey_environment, run_covey
 
 UNUSED = [
     *(note(check, "absent") for check in ("tipc", "igmp", "dns", "flooding")),
@@ -43,3 +45,14 @@ def test_the_report_names_the_mesh_and_ends_with_the_verdict(loopback, options):
     assert not os.path.exists(os.environ["XDG_CONFIG_HOME"])
     assert ("DNS at" in output) == bool(options)
     assert output.splitlines()[-1].startswith("verdict: ")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("verb", ["peers", "doctor"])
+def test_etcd_without_aiohttp_is_the_same_error_as_in_other_commands(loopback, verb):
+    code = "import sys; sys.modules['aiohttp'] = None; from covey.tools.main import run; sys.exit(run(sys.argv[1:]))"
+    words = [verb, "--interface", loopback, "--wait", "0.2", "--etcd", "http://127.0.0.1:1"]
+    command = [sys.executable, "-c", code, *words]
+    done = subprocess.run(command, env=covey_environment(), capture_output=True, text=True, check=False)
+    assert done.returncode == 2, done.stderr
+    assert done.stderr.endswith("needs an HTTP client: pip install aiohttp\n")
