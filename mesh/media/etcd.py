@@ -1,12 +1,11 @@
 """The backend that discovers nodes through etcd, including nodes beyond the LAN."""
 
 from collections.abc import Callable, Sequence
-from importlib.util import find_spec
 
 from covey.discovery.etcd import EtcdSource, EtcdStore, OpenRecords
 from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
-from covey.errors import OptionError
 
+from ..config import require_etcd_client
 from ..medium import MediaCodecs, Medium
 
 
@@ -29,8 +28,7 @@ def etcd(
     Raises:
         OptionError: aiohttp is not installed.
     """
-    if find_spec("aiohttp") is None:
-        raise OptionError("etcd", "needs an HTTP client: pip install aiohttp")
+    require_etcd_client()
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
         codec = OpenRecords(mesh) if sealing is None else sealing.records()
