@@ -96,7 +96,7 @@ class Agents:
         the peer's address, and the host names must match, because that address may also be in use on another link.
         """
         own_addresses = self._addresses.get(agent.uuid, ())
-        has_same_host = _host_of(peer) == _host_of(agent)
+        has_same_host = peer.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]
         is_met_by_link_local = "%" in agent.endpoint or "%" in peer.endpoint
         if not (has_same_host or (is_met_by_link_local and address_of(peer) in own_addresses)):
             return False
@@ -211,14 +211,10 @@ class Agents:
                 self._timer.set(until)
 
 
-def _host_of(peer: Peer) -> str:
-    """Return a peer's endpoint without its port."""
-    return peer.endpoint.rpartition(":")[0]
-
-
 def address_of(peer: Peer) -> str:
     """Return the address in a peer's endpoint, without a zone."""
-    return _host_of(peer).partition("://")[2].strip("[]").partition("%")[0]
+    host = peer.endpoint.rpartition(":")[0].partition("://")[2]
+    return host.strip("[]").partition("%")[0]
 
 
 def _own_addresses(agent: Peer, details: _Details) -> set[str]:
