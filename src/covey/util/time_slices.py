@@ -20,6 +20,10 @@ _LONG_BLOCK = 0.05
 _PAUSE_SHARE = 0.02
 _MAX_PAUSE = 0.5
 """Seconds that suffice to meet a newcomer and subscribe there, also on Wi-Fi or on a loaded machine."""
+LONG_ABSENCE = 0.5
+"""Seconds past the end of its slice after which a caller yields several times, in case it has blocked the loop."""
+_MAX_ITERATIONS = 4
+"""Enough iterations to read the sockets and answer pings. A task that yields only once resumes before any read."""
 _SHORTEST_TICK = 0.25
 _LONGEST_TICK = 20.0
 """The range of seconds between the ticks of a `BlockWatch`. Two unnoticed blocks stay below the minute after which a
@@ -103,7 +107,7 @@ class TimeSlice:
     __slots__ = ("_keeps_loop", "ends_at")
 
     def __init__(self) -> None:
-        self.ends_at = 0.0
+        self.ends_at = monotonic()
         self._keeps_loop = False
         """Whether the loop is known not to have run since the slice began."""
 
@@ -126,7 +130,15 @@ class TimeSlice:
 
     async def pause(self) -> None:
         """Let the loop run, and begin the next slice."""
-        await let_loop_run(monotonic() - self.ends_at if self._keeps_loop else 0.0)
+        overrun = monotonic() - self.ends_at
+        note_blocking(overrun if self._keeps_loop else 0.0)
+        if overrun > LONG_ABSENCE:
+            # The caller may only have awaited something, so it yields without sleeping, for no longer than a pause.
+            deadline = monotonic() + overrun * _PAUSE_SHARE
+            for _ in range(_MAX_ITERATIONS):
+                if monotonic() < deadline:
+                    await asyncio.sleep(0)
+        await let_loop_run(0.0)
         self._keeps_loop = False
         self.resume()
 
