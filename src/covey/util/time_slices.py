@@ -104,15 +104,18 @@ class TimeSlice:
         ends_at: the monotonic time at which the slice ends. A hot path may compare it with the clock itself.
     """
 
-    __slots__ = ("_keeps_loop", "ends_at")
+    __slots__ = ("_keeps_loop", "_was_woken", "ends_at")
 
     def __init__(self) -> None:
         self.ends_at = monotonic()
         self._keeps_loop = False
         """Whether the loop is known not to have run since the slice began."""
+        self._was_woken = False
+        """Whether a message has woken the caller for this slice. No callback then finds out whether the loop runs."""
 
-    def start(self, extra: float = 0.0) -> None:
+    def start(self, extra: float = 0.0, *, was_woken: bool = False) -> None:
         """Begin a slice that is longer by `extra` seconds."""
+        self._was_woken = was_woken
         self.ends_at = monotonic() + _TIME_SLICE + extra
 
     def end(self) -> None:
@@ -132,7 +135,9 @@ class TimeSlice:
         """Let the loop run, and begin the next slice."""
         overrun = monotonic() - self.ends_at
         note_blocking(overrun if self._keeps_loop else 0.0)
-        if overrun > LONG_ABSENCE:
+        may_have_blocked = self._keeps_loop or self._was_woken
+        self._was_woken = False  # If a timeout cancels this pause, the next one must be short enough to end.
+        if may_have_blocked and overrun > LONG_ABSENCE:
             # The caller may only have awaited something, so it yields without sleeping, for no longer than a pause.
             deadline = monotonic() + overrun * _PAUSE_SHARE
             for _ in range(_MAX_ITERATIONS):

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import time
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from uuid import UUID
@@ -153,3 +154,36 @@ async def test_a_reader_does_not_yield_many_times_to_a_task_that_blocks(clock):
     await asyncio.sleep(0)
     assert await iterations_of(anext(heard)) <= 2
     task.cancel()
+
+
+async def poll(heard):
+    """Return a message, or None after a timeout that lasts for about one iteration of the loop."""
+    loop = asyncio.get_running_loop()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None) as limit:
+            timer = loop.call_later(0, limit.reschedule, 0)
+            try:
+                return await anext(heard)
+            finally:
+                timer.cancel()
+    return None
+
+
+async def test_a_reader_that_polls_with_a_short_timeout_gets_what_has_arrived(clock):
+    heard = Inbox("t/", bool, bool)
+    for number in range(COUNT):
+        sent = messages([number])
+        heard.put_many(sent)
+        await asyncio.sleep(0)
+        clock.now += 1
+        assert [await poll(heard), await poll(heard)] == [*sent, None]
+
+
+async def test_a_timeout_during_the_yields_does_not_repeat(clock):
+    heard = Inbox("t/", bool, bool)
+    first, second = messages(range(2))
+    task = await waiting(heard, anext(heard))
+    heard.put_many([first, second])
+    assert await task == first
+    clock.now += 1
+    assert (await poll(heard) or await poll(heard)) == second
