@@ -97,11 +97,13 @@ class Agents:
         """
         own_addresses = self._addresses.get(agent.uuid, ())
         has_same_host = peer.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]
-        is_met_by_link_local = "%" in agent.endpoint or "%" in peer.endpoint
-        if not (has_same_host or (is_met_by_link_local and address_of(peer) in own_addresses)):
+        is_without_nat = address_of(agent) in own_addresses
+        is_only_one_link_local = ("%" in agent.endpoint) != ("%" in peer.endpoint)
+        is_stated = is_without_nat and is_only_one_link_local and address_of(peer) in own_addresses
+        if not (has_same_host or is_stated):
             return False
         known_names = {machine_in(peer.headers), machine_in(agent.headers)} - {""}
-        return (has_same_host and address_of(agent) in own_addresses) or len(known_names) < 2
+        return (has_same_host and is_without_nat) or len(known_names) < 2
 
     def with_kept_tags(self, provider: Peer) -> Peer:
         """Return a provider whose groups include the tags that it keeps while its agent restarts."""
@@ -220,6 +222,8 @@ def address_of(peer: Peer) -> str:
 def _own_addresses(agent: Peer, details: _Details) -> set[str]:
     """Return the addresses of an agent's machine. The one at which this node sees the agent may be a router's."""
     listed = {entry.partition("/")[0] for entry in (*details.addresses, *details.link_local)}
+    # A machine without another address states this one, but every machine has it.
+    listed.discard("127.0.0.1")
     seen = address_of(agent)
     is_ipv6 = "[" in agent.endpoint
     is_inner = any(entry.partition("/")[0] == seen for entry in details.inner)

@@ -93,9 +93,13 @@ async def test_the_tags_of_an_agent_apply_to_the_other_providers_on_its_machine(
         ("[fe80::7%eth0]", "169.254.8.8", "device", False),
         # Another link may have a machine with the same address.
         ("[fe80::7%eth0]", "[fe80::7%eth1]", "other", False),
+        ("[fe80::7%eth0]", "[fe80::7%eth1]", "device", False),
         ("[fe80::7%eth0]", "169.254.7.7", "other", False),
+        # A provider at the loopback address is on the caller's machine.
+        ("[fe80::7%eth0]", "127.0.0.1", "device", False),
         # The addresses of an agent behind NAT mean nothing here.
         ("203.0.113.1", "169.254.7.7", "device", False),
+        ("203.0.113.1", "[fe80::7%eth0]", "device", False),
     ],
 )
 async def test_an_agent_and_a_provider_that_are_met_by_different_protocols(
@@ -105,7 +109,8 @@ async def test_an_agent_and_a_provider_that_are_met_by_different_protocols(
     agent = Peer(UUID(int=1), "", f"tcp://{agent_host}:1", headers, frozenset({"gpu"}))
     provider = Peer(UUID(int=2), "", f"tcp://{provider_host}:2", {HEADER_MACHINE: provider_name}, frozenset())
     peers = {agent.uuid: agent, provider.uuid: provider}
-    details = {agent.uuid: json.dumps({"addresses": ["169.254.7.7/16"], "link_local": ["fe80::7"]})}
+    stated = {"addresses": ["169.254.7.7/16", "127.0.0.1/8"], "link_local": ["fe80::7"]}
+    details = {agent.uuid: json.dumps(stated)}
     members = SimpleNamespace(peers=peers.values, known=peers.keys, peer=peers.get, details_of=details.get)
     agents = Agents(members, lambda _tags: None)
     agents.start()
