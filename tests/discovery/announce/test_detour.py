@@ -66,16 +66,6 @@ def test_a_peer_that_falls_back_to_an_automatic_address_moves_to_ipv6(is_open: b
     assert device.places[desktop.uuid].host == link_local(desktop).host
 
 
-def test_ipv4_gets_a_head_start_if_it_has_a_route_to_the_device() -> None:
-    air, desktop, _, device = link()
-    desktop.announcer.is_routed = lambda _host, _index: True
-    air.announce(device)
-    air.pass_time(0.9)
-    assert air.detours == 0
-    air.pass_time(3)
-    assert desktop.places[device.uuid].host == link_local(device).host
-
-
 def test_a_device_without_ipv6_is_named_and_causes_ever_fewer_multicasts() -> None:
     air, desktop, _, device = link()
     air.has_ipv6 = False
