@@ -65,6 +65,7 @@ class Deliveries:
         self._dates = shared.dates
         self._reversals = shared.reversals
         self._router = shared.router
+        self._wills = shared.wills
         self._write = shared.write
         self._seen: BoundedTable[int, _Seen] = BoundedTable(_MAX_SEEN)
         """The last value that was delivered on each topic. The key is the topic's hash, so that long names take no
@@ -243,10 +244,12 @@ class Deliveries:
         self.note_retained(batch, sent)
         known = self._messages.get(topic)
         is_from_owner = known is not None and known.owner == publisher
-        if is_from_owner or self._messages.known_at(topic) <= sent:
+        # The owner's messages arrive in order, but the ingress drops the will of a client that seems to have moved.
+        is_known_dropped = known is not None and self._wills.has_moved_from(known.batch.will_of, publisher)
+        if (is_from_owner and not is_known_dropped) or self._messages.known_at(topic) <= sent:
             return
-        # The message has arrived after a newer one from another node, as happens after a partition. Subscribers would
-        # be left with the older one, so schedule a correction.
+        # The message has arrived after a newer one, as happens after a partition. Subscribers would be left with the
+        # older one, so schedule a correction.
         if not self._overtaken:
             asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._correct_order)
         self._overtaken.add(topic)

@@ -70,6 +70,8 @@ class Replication:
             return None
         if known is None or known.owner != self._uuid:  # This broker owns no message on the topic.
             return None
+        if known.batch.will_of:  # Two brokers would answer each other's repeated wills forever.
+            return None
         if known.at < since:  # The message is from before the client came.
             return None
         if known.at >= change.at:  # The will loses anyway.

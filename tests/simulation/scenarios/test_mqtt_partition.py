@@ -8,7 +8,7 @@ from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
 from tests.simulation import simulated
-from tests.simulation.mqtt.site import PORT, Device, start_broker
+from tests.simulation.mqtt.site import PORT, Device, retained_at, start_broker
 
 
 @pytest.mark.parametrize("qos", [0, 2])
@@ -30,6 +30,52 @@ async def test_messages_keep_their_qos_and_order_through_a_partition(world, qos)
     assert [(message.payload, message.qos) for message, _ in reader.received] == [
         (one, qos) for one in payloads
     ]
+
+
+@pytest.mark.parametrize(
+    ("steps", "current"),
+    [
+        ("east ends, west begins, west ends", b"offline at west"),
+        ("west begins, east ends, west ends", b"offline at west"),
+        ("west begins, west ends, east ends", b"offline at east"),
+        ("west begins, east ends", b"online at west"),
+    ],
+)
+@simulated
+async def test_brokers_settle_on_the_status_of_a_client_that_changes_sides_in_a_partition(
+    world, steps, current
+):
+    lan = world.link()
+    brokers = {name: await start_broker(world, lan, name) for name in ("east", "west")}
+    clients = world.host("clients", lan).process()
+    watchers = [await clients.run(Device.connect(one, f"watcher {name}")) for name, one in brokers.items()]
+    for watcher in watchers:
+        await clients.run(watcher.subscribe("lamp"))
+    await asyncio.sleep(3)
+
+    async def connect(side):
+        will = ("lamp", f"offline at {side}".encode(), 1, True)
+        lamp = await clients.run(Device.connect(brokers[side], "lamp", will=will))
+        await clients.run(lamp.publish("lamp", f"online at {side}".encode(), retain=True))
+        return lamp
+
+    connections = {"east": await connect("east")}
+    await asyncio.sleep(1)
+    with world.cut(brokers["east"].host, brokers["west"].host):
+        await asyncio.sleep(5)
+        for side, event in map(str.split, steps.split(", ")):
+            if event == "begins":
+                connections[side] = await connect(side)
+            else:
+                await clients.run(connections[side].abort())
+            await asyncio.sleep(1)
+    # Check often, because an endless exchange of wills takes very long to simulate.
+    for _ in range(2000):
+        await asyncio.sleep(0.01)
+        assert all(len(watcher.received) < 10 for watcher in watchers)
+    for broker in brokers.values():
+        assert [message.payload for message in await clients.run(retained_at(broker))] == [current]
+    assert [watcher.payloads[-1] for watcher in watchers] == [current] * 2
 
 
 @pytest.mark.parametrize("others", ["none", "a broker", "a keeper"])
