@@ -64,7 +64,7 @@ def test_two_machines_are_installed_upgraded_rebooted_removed_and_undone(rack):
     wait_for_name(cellar, office)
     cellar.run("exec 3<>/dev/tcp/127.0.0.1/8670; covey find; sudo systemctl reload covey-agent")
 
-    # The machine of the previous guide is upgraded, keeps its own unit, and then changes over as it is told.
+    # The machine of the previous guide is upgraded, keeps its own unit, and then changes over as instructed.
     office.run("cd /src; sudo /opt/covey/bin/pip install --quiet --upgrade '.[agent]'")
     state = office.run(STATE.replace(" /etc/covey/agent.toml", ""))
     refusal = office.run(INSTALL, status=2)

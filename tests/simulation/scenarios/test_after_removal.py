@@ -114,7 +114,7 @@ async def test_a_machine_that_gets_the_secret_late_returns_promptly(world, tmp_p
 
 
 @simulated
-async def test_a_stranger_is_still_reported(world, tmp_path):
+async def test_a_non_member_is_still_reported(world, tmp_path):
     office, cellar, _ = await start_mesh(world, tmp_path, has_seed=False)
     await remove_laptop(office)
     await asyncio.sleep(15)
