@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from uuid import UUID
 
+from covey.endpoint import host_in
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.internal import absent_providers, agents_in_maintenance, recipients_of
 from covey.mesh.node import Node
@@ -63,8 +64,7 @@ class Finder:
                 destinations.add(peer.uuid, machine)
 
     def _machine_of(self, peer: Peer) -> Machine:
-        address = peer.endpoint.partition("://")[2].rpartition(":")[0].strip("[]")
-        return Machine(machine_name(self._node, peer), address, self._aliases_of(peer))
+        return Machine(machine_name(self._node, peer), host_in(peer.endpoint), self._aliases_of(peer))
 
     def _aliases_of(self, peer: Peer) -> set[str]:
         name = machine_name(self._node, peer)

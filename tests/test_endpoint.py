@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from covey.endpoint import TcpAddress, parse_number, parse_tcp
+from covey.endpoint import TcpAddress, host_in, parse_number, parse_tcp
 from covey.errors import EndpointError, UsageError
 from covey.transports.multicast.endpoint import parse_multicast
 from covey.transports.tipc.address import parse as parse_tipc
@@ -121,6 +121,11 @@ def test_system_addresses_round_trip(host: str, port: int) -> None:
     address = TcpAddress(host, port)
     assert address.is_numeric
     assert str(parse_tcp(f"tcp://{address}", for_bind=False)) == str(address)
+
+
+@pytest.mark.parametrize("host", ["10.0.0.8", "robot-1.lan", "2001:db8::1", "fe80::1%eth0"])
+def test_the_host_in_an_endpoint_has_no_brackets_and_keeps_its_zone(host: str) -> None:
+    assert host_in(f"tcp://{TcpAddress(host, 5670)}") == host
 
 
 def test_a_number_is_ascii_digits_up_to_a_limit() -> None:

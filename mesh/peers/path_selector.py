@@ -21,6 +21,7 @@ from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import PathFlag
 from covey.discovery.link_kinds import LinkKind
 from covey.discovery.sighting import Place, udp_place
+from covey.endpoint import host_in
 from covey.util import timeouts
 from covey.util.bounded import BoundedTable
 from covey.util.logs import get_logger
@@ -151,7 +152,7 @@ class _Choice:
 
     def add(self, place: Place, now: float) -> _Candidate:
         """Return the candidate for an address, creating it if necessary."""
-        address = _address_in(place.endpoint(0))
+        address = host_in(place.endpoint(0))
         if address not in self.candidates:
             self.candidates[address] = _Candidate(place, now)
         return self.candidates[address]
@@ -219,7 +220,7 @@ class PathSelector:
         """Move to any other address of a peer, because full packets to this endpoint are lost."""
         if (choice := self._choices.get(uuid)) is None:
             return
-        choice.lossy_address = _address_in(endpoint)
+        choice.lossy_address = host_in(endpoint)
         choice.lossy_until = now + _ESCAPE_TIME
         if (candidate := choice.candidates.get(choice.lossy_address)) is not None:
             candidate.is_port_open = False
@@ -229,7 +230,7 @@ class PathSelector:
         """Handle a peer's broadcast from another address, or on another interface."""
         if (choice := self._choices.get(uuid)) is None:
             return
-        is_new = _address_in(place.endpoint(0)) not in choice.candidates
+        is_new = host_in(place.endpoint(0)) not in choice.candidates
         choice.add(place, now).noticed_at = now
         if is_new or now >= choice.reviewed_at + _POLL_INTERVAL:
             self.review(uuid, now)
@@ -244,7 +245,7 @@ class PathSelector:
         candidate.source = place
         candidate.noticed_at = now
         was_wanted = candidate.is_wanted(now)
-        is_no_worse = self._cost(record, _address_in(place.endpoint(0))) <= choice.cost
+        is_no_worse = self._cost(record, host_in(place.endpoint(0))) <= choice.cost
         is_acceptable = is_no_worse or PathFlag.ESCAPING in flags
         agrees = is_acceptable and candidate.is_proven(now)
         if PathFlag.MOVING in flags:
@@ -263,7 +264,7 @@ class PathSelector:
         """Handle the answer to a probe, which proves the address that it comes from."""
         record = self._table.peers.get(uuid)
         choice = self._choices.get(uuid)
-        address = _address_in(place.endpoint(0))
+        address = host_in(place.endpoint(0))
         if record is None or choice is None or address not in choice.candidates:
             return
         candidate = choice.candidates[address]
@@ -309,7 +310,7 @@ class PathSelector:
         choice = self._choices.get(record.uuid)
         if choice is None or not record.path.has_fallen_back:
             return False
-        address = _address_in(record.endpoint)
+        address = host_in(record.endpoint)
         candidate = choice.candidates.get(address)
         if candidate is None or not candidate.is_working(now):
             return False
@@ -334,7 +335,7 @@ class PathSelector:
             # There is no route, or the peer's network uses the same private addresses as ours.
             return _INDIRECT
         is_untried = not (record.path.is_direct or record.path.has_fallen_back)
-        if is_untried and address == _address_in(record.endpoint):
+        if is_untried and address == host_in(record.endpoint):
             return _INDIRECT  # The address counts as indirect until `Finder` has found its port open.
         return _cost_between(local_kind, record, address)
 
@@ -343,7 +344,7 @@ class PathSelector:
         if not record.path.is_direct or record.path.reversed_targets:
             return _INDIRECT
         kinds = {}
-        for address in map(_address_in, record.endpoints_in_use):
+        for address in map(host_in, record.endpoints_in_use):
             kind = choice.local_kinds.get(address, LinkKind.LOCAL)
             kinds[address] = max(kind, self._host.link_kind_towards(address) or kind)
         choice.local_kinds = kinds
@@ -354,7 +355,7 @@ class PathSelector:
     def _add_known_addresses(self, record: PeerRecord, choice: _Choice, now: float) -> None:
         """Add the addresses that the peer has had, or that backends have reported."""
         for sighting in record.path.sightings:
-            is_known = sighting.endpoint is None or _address_in(sighting.endpoint) in choice.candidates
+            is_known = sighting.endpoint is None or host_in(sighting.endpoint) in choice.candidates
             if not is_known and (place := udp_place(sighting.endpoint)) is not None:
                 choice.add(place, now)
 
@@ -387,7 +388,7 @@ class PathSelector:
         candidate.wanted_at = -inf
         choice.local_kinds = {}
         choice.lossy_until = -inf
-        choice.cost = self._cost(record, _address_in(candidate.source.endpoint(0)))
+        choice.cost = self._cost(record, host_in(candidate.source.endpoint(0)))
         choice.moved_at = now
         self._announcer.prefer(record.uuid, candidate.source, now)
 
@@ -403,8 +404,3 @@ def _cost_between(local_kind: LinkKind, record: PeerRecord, address: str) -> _Co
     on_wifi = record.headers.get(HEADER_WIFI, "") if record.announced_wifi is None else record.announced_wifi
     remote_kind = LinkKind.WIFI if address.partition("%")[0] in on_wifi.split() else LinkKind.CABLE
     return _Cost(max(local_kind, remote_kind), min(local_kind, remote_kind))
-
-
-def _address_in(endpoint: str) -> str:
-    """Return the host of a TCP endpoint, with the zone of a link-local address."""
-    return endpoint.removeprefix("tcp://").rpartition(":")[0].strip("[]")

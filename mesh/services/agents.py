@@ -11,6 +11,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from covey.endpoint import host_in
 from covey.system.interface_lookup import is_local_address
 from covey.util.timers import EarliestTimer
 from covey.util.values import Value
@@ -96,7 +97,7 @@ class Agents:
         the peer's address, and the host names must match, because that address may also be in use on another link.
         """
         own_addresses = self._addresses.get(agent.uuid, ())
-        has_same_host = peer.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]
+        has_same_host = host_in(peer.endpoint) == host_in(agent.endpoint)
         is_without_nat = address_of(agent) in own_addresses
         is_only_one_link_local = ("%" in agent.endpoint) != ("%" in peer.endpoint)
         is_stated = is_without_nat and is_only_one_link_local and address_of(peer) in own_addresses
@@ -215,8 +216,7 @@ class Agents:
 
 def address_of(peer: Peer) -> str:
     """Return the address in a peer's endpoint, without a zone."""
-    host = peer.endpoint.rpartition(":")[0].partition("://")[2]
-    return host.strip("[]").partition("%")[0]
+    return host_in(peer.endpoint).partition("%")[0]
 
 
 def _own_addresses(agent: Peer, details: _Details) -> set[str]:
@@ -227,7 +227,8 @@ def _own_addresses(agent: Peer, details: _Details) -> set[str]:
     seen = address_of(agent)
     is_ipv6 = "[" in agent.endpoint
     is_inner = any(entry.partition("/")[0] == seen for entry in details.inner)
-    return listed | {seen} if is_ipv6 or is_inner or is_local_address(seen) else listed
+    is_seen_without_nat = is_ipv6 or is_inner or is_local_address(seen)
+    return listed | {seen} if is_seen_without_nat else listed
 
 
 def with_tags_stated(details: str, kept_tags: Collection[str]) -> str:

@@ -196,6 +196,11 @@ def parse_tcp(endpoint: str, *, for_bind: bool) -> TcpAddress:
     return TcpAddress(parsed.host, parsed.port, source)
 
 
+def host_in(endpoint: str) -> str:
+    """Return the host of a peer's endpoint, with the zone of a link-local address."""
+    return endpoint.partition("://")[2].rpartition(":")[0].strip("[]")
+
+
 def without_port(address: str) -> str:
     """Return the host of a tcp address; return other addresses (localhost:UID:GID:PID) unchanged."""
     if address.startswith("["):
