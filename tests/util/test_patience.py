@@ -35,6 +35,17 @@ def test_progress_restarts_the_time(clock):
     assert end_of(clock, ["near"], progress_at=4) == 9
 
 
+@pytest.mark.parametrize(("is_shared", "end"), [(True, 9), (False, 7)])
+def test_only_a_shared_time_keeps_the_progress_of_a_member_that_is_done(clock, is_shared, end):
+    wait = patience.Patience(Timeout(5, 0), ROUND_TRIPS.get, is_shared=is_shared)
+    for clock.now, member in (2, "far"), (4, "near"):
+        wait.note_progress([member])
+    assert wait.lasts(["near", "far"])
+    assert wait.deadline == 9
+    assert wait.lasts(["far"])
+    assert wait.deadline == end
+
+
 @pytest.mark.parametrize(("excusable", "end"), [(None, 25), ([], 5)])
 def test_the_time_stands_still_while_an_excusable_member_is_busy(clock, excusable, end):
     assert end_of(clock, ["near"], excusable=excusable, busy_until=20) == end

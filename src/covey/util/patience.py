@@ -19,6 +19,7 @@ class Patience:
         round_trip: returns the seconds of a round trip to a member.
         excuses: without it, a busy member is treated like any other.
         since: the loop time at which the wait has begun; by default now.
+        is_shared: whether the progress of a member still counts once that member is no longer awaited.
 
     Attributes:
         deadline: the loop time at which the patience ends, as of the last call of `lasts`.
@@ -31,19 +32,24 @@ class Patience:
         excuses: Excuses | None = None,
         *,
         since: float | None = None,
+        is_shared: bool = True,
     ) -> None:
         self.deadline = inf
         self._timeout = timeout
         self._round_trip = round_trip
         self._excuses = excuses
         self._clock = asyncio.get_running_loop().time
-        self._progress_at = self._clock() if since is None else since
-        self._restarted_at = self._progress_at
+        self._is_shared = is_shared
+        self._began_at = self._clock() if since is None else since
+        self._progress_at = self._began_at
+        self._restarted_at = self._began_at
+        self._member_progress_at: dict[UUID, float] = {}
 
-    def note_progress(self) -> None:
-        """Start the time again, because a member has come closer to what is awaited."""
+    def note_progress(self, members: Iterable[UUID] = ()) -> None:
+        """Start the time again, because some members have come closer to what is awaited."""
         self._progress_at = self._clock()
         self._restarted_at = self._progress_at
+        self._member_progress_at.update(dict.fromkeys(members, self._progress_at))
 
     def lasts(self, awaited: Iterable[UUID], excusable: Iterable[UUID] | None = None) -> bool:
         """Return whether to go on waiting for some members. Ask at least twice a second, to notice a busy one.
@@ -53,6 +59,9 @@ class Patience:
         """
         awaited = list(awaited)
         now = self._clock()
+        if not self._is_shared:
+            times = (self._member_progress_at.get(uuid, self._began_at) for uuid in awaited)
+            self._restarted_at = max(times, default=now)
         if self._is_excused(awaited if excusable is None else excusable, now):
             self._restarted_at = now
         slowest = max(map(self._round_trip, awaited), default=0.0)

@@ -18,7 +18,7 @@ from covey.system.interruptions import note_signal
 from covey.system.signals import Ending, StopSignals, ending_of
 from covey.util import timeouts
 from tests.simulation import simulated
-from tests.simulation.scenarios.test_backlogs import start
+from tests.simulation.scenarios.test_backlogs import listen, start
 
 pytestmark = pytest.mark.integration
 
@@ -347,6 +347,23 @@ async def test_a_stopped_node_soon_gives_up_a_subscriber_without_progress(world,
     site.desk.stop() if mishap == "stop" else site.desk.host.unplug()
     await site.publish(wait=True)
     await site.time(interrupt(site.node, [cause], is_leaving=is_leaving))
+    assert 6 < site.seconds < DOCKER_LIMIT
+
+
+@pytest.mark.parametrize("delay", [0, 1], ids=["before", "after"])
+@pytest.mark.parametrize("cause", ["SIGTERM", "failure"])
+@simulated
+async def test_the_progress_of_one_subscriber_does_not_prolong_the_wait_for_another(world, cause, delay):
+    lan = world.link()
+    camera, desk, cart = [await world.host(name, lan).start_node(name) for name in ("camera", "desk", "cart")]
+    camera.host.interface.bandwidth = SLOW
+    site = Site(camera=camera, node=camera.node, received=await listen(camera, desk))
+    await listen(camera, cart)
+    await camera.run(site.node.wait_subscribed("image", count=2))
+    asyncio.get_running_loop().call_later(delay, cart.host.unplug)
+    await site.publish(BURST, wait=True)
+    await site.time(interrupt(site.node, [cause], is_leaving=False))
+    assert site.has_all()
     assert 6 < site.seconds < DOCKER_LIMIT
 
 
