@@ -118,9 +118,12 @@ async def print_messages(
             for message in inbox_of(subscription).take_all()
         )
         wanted = queued if count is None else min(queued, count - printed)
-        if dropped := wanted + output.count_unprinted():
+        unprinted = output.count_unprinted()
+        if dropped := wanted + unprinted:
+            # A stalled write does not reveal how many of its lines the reader has taken.
+            amount = f"up to {dropped}" if unprinted else dropped
             write_notice(
-                f"{dropped} messages dropped, because the command was stopped before it had printed them"
+                f"{amount} messages dropped, because the command was stopped before it had printed them"
             )
 
     async with AsyncExitStack() as stack:

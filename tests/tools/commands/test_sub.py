@@ -59,9 +59,11 @@ async def test_the_count_applies_to_all_patterns_together(capfd, count) -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("count", "dropped"), [(None, 9), (4, 3)])
+@pytest.mark.parametrize(("count", "unprinted", "dropped"), [(None, 0, 9), (4, 0, 3), (None, 1, "up to 10")])
 @simulated
-async def test_a_stopped_command_says_how_many_messages_it_drops(world, monkeypatch, capfd, count, dropped):
+async def test_a_stopped_command_says_how_many_messages_it_drops(
+    world, monkeypatch, capfd, count, unprinted, dropped
+):
     class StalledWriter(nullcontext):
         """Takes one line, and then makes its caller wait."""
 
@@ -69,7 +71,7 @@ async def test_a_stopped_command_says_how_many_messages_it_drops(world, monkeypa
             await asyncio.Event().wait()
 
         def count_unprinted(self):
-            return 0
+            return unprinted
 
     monkeypatch.setattr("covey.tools.commands.sub.LineWriter", StalledWriter)
     lan = world.link()
