@@ -315,6 +315,19 @@ async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everyth
     assert sum(studio.missed()) == studio.publisher.node.statistics().publish_dropped
 
 
+@pytest.mark.parametrize("error", [None, OSError(), SystemExit(143)], ids=["normal", "failed", "stopped"])
+@simulated
+async def test_a_publisher_that_leaves_waits_while_the_datagrams_of_a_large_message_arrive(world, error):
+    studio = await Studio().start(world)
+    publisher = studio.publisher
+    publisher.host.interface.bandwidth = 2 * MBIT
+    await studio.burst(2, 3_000_000, wait=True)  # Each message takes 12 s.
+    await publisher.run(publisher.node.__aexit__(type(error) if error else None, error, None))
+    publisher.host.unplug()  # A container takes its kernel's buffers with it.
+    await asyncio.sleep(5)
+    assert studio.missed() == [0, 0, 0, 0]
+
+
 @simulated
 async def test_a_publisher_that_leaves_waits_for_connections_that_take_turns_on_a_slow_link(world):
     studio = await Studio().start(world, lambda name: {"multicast": False}, members=0)
