@@ -328,6 +328,20 @@ async def test_a_publisher_that_leaves_waits_while_the_datagrams_of_a_large_mess
     assert studio.missed() == [0, 0, 0, 0]
 
 
+@pytest.mark.parametrize(("count", "seconds"), [(10, 0), (1, 0), (1, 4.1)])
+@simulated
+async def test_a_normal_end_waits_for_plain_messages_that_a_feed_is_still_sending(world, count, seconds):
+    studio = await Studio().start(world)
+    studio.publisher.host.interface.bandwidth = 2 * MBIT
+    ends_by = asyncio.get_running_loop().time() + 4.5  # One copy takes 4.2 s on the link.
+    await studio.burst(count, 1_000_000 // count)
+    await asyncio.sleep(seconds)  # After 4.1 s, the last datagrams are in the socket's buffer.
+    await studio.publisher.exit()
+    assert asyncio.get_running_loop().time() < ends_by
+    await asyncio.sleep(5)
+    assert studio.missed() == [0, 0, 0, 0]
+
+
 @simulated
 async def test_a_publisher_that_leaves_waits_for_connections_that_take_turns_on_a_slow_link(world):
     studio = await Studio().start(world, lambda name: {"multicast": False}, members=0)
