@@ -526,6 +526,18 @@ async def test_an_exact_subscription_that_leaves_the_feed_of_a_multicast_only_to
     assert former < published_before if exact else former == studio.published
 
 
+@simulated
+async def test_a_publisher_that_leaves_does_not_wait_for_a_busy_member_of_a_multicast_only_topic(world):
+    studio = await Studio().start(world, exact=True)
+    studio.publisher.call(make_multicast_only, studio.publisher.node, "t")
+    studio.publisher.host.interface.bandwidth = 10 * MBIT
+    studio.viewers[0].block(100)
+    await studio.burst(1, 50_000)
+    ends_by = asyncio.get_running_loop().time() + 2
+    await studio.publisher.exit()
+    assert asyncio.get_running_loop().time() < ends_by
+
+
 @pytest.mark.parametrize("pattern", ["", "blocks", "blocks/*", "blocks/1"])
 @pytest.mark.parametrize("is_connected", [False, True])
 @pytest.mark.parametrize("is_late", [False, True])
