@@ -317,7 +317,7 @@ async def test_a_reader_that_is_both_slow_and_cut_off_loses_no_message_twice(
     subscribe, reader, publisher, monkeypatch
 ):
     monkeypatch.setattr("covey.transports.stream_sender.is_retransmitting", lambda _: True)
-    monkeypatch.setattr("covey.mesh.topics.publishing.closing.delivered_by", lambda _: 0)
+    monkeypatch.setattr("covey.mesh.topics.publishing.recipient.delivered_by", lambda _: 0)
     reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
     await subscribe("t")
     link_of(reader).pause_reading()

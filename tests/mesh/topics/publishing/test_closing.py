@@ -16,15 +16,18 @@ def short_patience():
     return Patience(Timeout(0.05, 0), lambda _: 0.0)
 
 
-@pytest.fixture(autouse=True)
-def connections_always_progress(monkeypatch):
+def progressing_subscriber(**attributes):
     delivered = count()
-    monkeypatch.setattr(closing, "delivered_by", lambda pipe: next(delivered))
+    return Mock(cursors={}, progress=lambda pipe: next(delivered), **attributes)
+
+
+@pytest.fixture(autouse=True)
+def connections_are_always_busy(monkeypatch):
     monkeypatch.setattr(closing, "has_unsent", lambda pipe: True)
 
 
 async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinitely():
-    subscriber, connections = Mock(cursors={}), count()
+    subscriber, connections = progressing_subscriber(), count()
 
     def reconnect():
         next(connections)
@@ -37,6 +40,6 @@ async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinite
 
 
 async def test_a_subscriber_that_makes_progress_is_waited_for_beyond_the_stall_timeout():
-    polls = iter([[Mock(cursors={}, pipe=Mock(created_at=0))]] * 30 + [[]])
+    polls = iter([[progressing_subscriber(pipe=Mock(created_at=0))]] * 30 + [[]])
     await closing.wait_while_progressing(lambda: Pending(next(polls), bool), short_patience(), WaitQueue())
     assert list(polls) == []
