@@ -17,8 +17,10 @@ def clock(monkeypatch):
     return clock
 
 
-def end_of(clock, awaited, *, excusable=None, busy_until=0, progress_at=None):
-    wait = patience.Patience(Timeout(5, 8), ROUND_TRIPS.get, lambda _uuid, _since: clock.now <= busy_until)
+def end_of(clock, awaited, *, excusable=None, busy_until=0, progress_at=None, is_shared=True):
+    wait = patience.Patience(
+        Timeout(5, 8), ROUND_TRIPS.get, lambda _uuid, _since: clock.now <= busy_until, is_shared=is_shared
+    )
     while wait.lasts(awaited, excusable):
         clock.now += 0.5
         if clock.now == progress_at:
@@ -46,6 +48,7 @@ def test_only_a_shared_time_keeps_the_progress_of_a_member_that_is_done(clock, i
     assert wait.deadline == end
 
 
+@pytest.mark.parametrize("is_shared", [True, False])
 @pytest.mark.parametrize(("excusable", "end"), [(None, 25), ([], 5)])
-def test_the_time_stands_still_while_an_excusable_member_is_busy(clock, excusable, end):
-    assert end_of(clock, ["near"], excusable=excusable, busy_until=20) == end
+def test_the_time_stands_still_while_an_excusable_member_is_busy(clock, excusable, end, is_shared):
+    assert end_of(clock, ["near"], excusable=excusable, busy_until=20, is_shared=is_shared) == end

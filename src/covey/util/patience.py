@@ -42,13 +42,12 @@ class Patience:
         self._is_shared = is_shared
         self._began_at = self._clock() if since is None else since
         self._progress_at = self._began_at
-        self._restarted_at = self._began_at
+        self._excused_at = -inf
         self._member_progress_at: dict[UUID, float] = {}
 
     def note_progress(self, members: Iterable[UUID] = ()) -> None:
         """Start the time again, because some members have come closer to what is awaited."""
         self._progress_at = self._clock()
-        self._restarted_at = self._progress_at
         self._member_progress_at.update(dict.fromkeys(members, self._progress_at))
 
     def lasts(self, awaited: Iterable[UUID], excusable: Iterable[UUID] | None = None) -> bool:
@@ -59,14 +58,17 @@ class Patience:
         """
         awaited = list(awaited)
         now = self._clock()
-        if not self._is_shared:
-            times = (self._member_progress_at.get(uuid, self._began_at) for uuid in awaited)
-            self._restarted_at = max(times, default=now)
         if self._is_excused(awaited if excusable is None else excusable, now):
-            self._restarted_at = now
+            self._excused_at = now
+        restarted_at = max(self._last_progress(awaited, now), self._excused_at)
         slowest = max(map(self._round_trip, awaited), default=0.0)
-        self.deadline = self._restarted_at + self._timeout.at(slowest)
+        self.deadline = restarted_at + self._timeout.at(slowest)
         return now < self.deadline
+
+    def _last_progress(self, awaited: Iterable[UUID], now: float) -> float:
+        if self._is_shared:
+            return self._progress_at
+        return max((self._member_progress_at.get(uuid, self._began_at) for uuid in awaited), default=now)
 
     def _is_excused(self, members: Iterable[UUID], now: float) -> bool:
         if self._excuses is None or now <= self._progress_at + timeouts.MAY_BE_BUSY:
