@@ -125,7 +125,7 @@ async def test_a_leaving_node_waits_through_an_outage(world, caplog, returns, ex
     assert 119 < await leaving < 150
     assert collector.values == ["end"] * returns
     assert ("has not confirmed" in caplog.text) != returns
-    assert "wait up to two minutes, but only a few seconds after SIGTERM" in caplog.text
+    assert "wait up to two minutes, or a few seconds after a SIGTERM that covey.run handles" in caplog.text
 
 
 @pytest.mark.parametrize("moment", [0, 0.5], ids=["before", "during"])
